@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
-use test_support::{Site, Task, binary, eventually};
+use serde_json::{Value, json};
+use test_support::{Site, Task, binary, eventually, wait_for};
 
 pub(crate) fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
     let answer = site[agent].get(&format!("/v1/runs?task={task}")).filter(|answer| answer.status == 200);
@@ -69,6 +69,28 @@ fn a_run_interrupted_by_a_leader_crash_stays_in_the_history_with_its_log() {
     let shown = site.command(1, &["task", "show", "talk"]);
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
     assert!(shown.contains("interrupted") && shown.contains("executed by a2, exit code 0"), "{shown}");
+    site.end();
+}
+
+#[test]
+fn a_new_leader_deletes_the_logs_of_a_task_that_does_not_exist() {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    "log_level = \"DEBUG\"\n".clone_into(&mut site.shape.more);
+    site.bootstrap();
+    let id_file = site.path().join("run");
+    let script = format!("echo $QUORATE_RUN_ID > {}; echo begun; exec sleep 600", id_file.display());
+    let condition = json!({"schedule": {"cron": "0 0 1 1 *"}});
+    let task = json!({"task": {"name": "preview", "command": ["/bin/sh", "-c", script], "condition": condition}});
+    let client = site[0].api_client();
+    let creation = std::thread::spawn(move || client.send("POST", "/v1/tasks?run=now", Some(&task)));
+    site[0].wait_log("stored the output of active runs");
+    let run = wait_for("the run has an ID", || std::fs::read_to_string(&id_file).ok().filter(|id| id.ends_with('\n')));
+
+    site[0].kill();
+    creation.join().unwrap();
+    site.wait_leader(1, &[1, 2]);
+    let path = format!("/v1/runs/{}/log", run.trim());
+    eventually("the log is deleted", || site[1].get(&path).is_some_and(|answer| answer.status == 404));
     site.end();
 }
 

@@ -40,6 +40,7 @@ mod guards;
 mod health;
 mod holds;
 mod host;
+mod leftovers;
 mod manual;
 mod outages;
 mod pause;

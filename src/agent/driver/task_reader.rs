@@ -43,10 +43,14 @@ impl TaskReader {
 
     /// Returns everything that a new leader loads. `None` if the agent is shutting down.
     pub(super) async fn read_for_failover(&self) -> Result<Option<Box<RecoveredData>>, UnreadableValue> {
-        self.read(records::COORDINATOR_REGISTERS, |decoder, values| {
+        let read = self.read(records::COORDINATOR_REGISTERS, |decoder, values| {
             Box::new(RecoveredData::decode_with(decoder, values))
-        })
-        .await
+        });
+        let Some(mut recovered) = read.await? else { return Ok(None) };
+        let prefix = records::LOG_INDEX.name;
+        let indexes = self.replica.list_versions(prefix).await;
+        recovered.tasks_with_logs.extend(indexes.iter().filter_map(|it| it.key.strip_prefix(prefix)).map(Into::into));
+        Ok(Some(recovered))
     }
 
     async fn read<T: Send + 'static>(

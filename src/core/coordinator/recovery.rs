@@ -59,6 +59,8 @@ pub struct RecoveredData {
     pub journal: Journal,
     /// What this agent read from its local module directories, added by the driver.
     pub module_scans: ModuleScans,
+    /// The tasks that have stored run logs, added by the driver.
+    pub tasks_with_logs: Vec<TaskName>,
     /// Each task's holds and warnings.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     requests: BTreeMap<TaskName, RunRequest>,
@@ -98,6 +100,7 @@ impl RecoveredData {
             histories,
             journal: records::journal::read(values, &mut undecodable),
             module_scans: ModuleScans::new(),
+            tasks_with_logs: Vec::new(),
             holds,
             requests: RUN_REQUEST.all(values),
             residual_history,
@@ -199,6 +202,7 @@ impl Recovery {
             .map(|(task, _)| task)
             .collect_set();
         definitions::fail_over(stored.tasks, stored.module_scans, state);
+        super::task_removal::delete_leftovers(&stored.tasks_with_logs, &journal, &histories, state);
         renames::detect_renames(&state.registry.added_task_names(), Some(&histories), state);
         super::applied::recover(stored.residual_history, &mut histories, state);
         state.eligibility.restore(stored.ineligible);

@@ -1,11 +1,14 @@
 //! What happens to the records and holds of a removed task. Those that concern its Terraform state outlive it.
 
+use std::collections::BTreeMap;
+
 use super::recorder::DeferredAction;
 use super::state::State;
 use super::{Output, applied};
 use crate::hold::Hold;
+use crate::journal::Journal;
 use crate::records::{self, Owner};
-use crate::task::{ObstacleKind, TaskName};
+use crate::task::{ObstacleKind, SavedHistory, TaskName};
 
 /// Prepares to remove a task. Retains its guard baseline with its Terraform state, and releases the holds that do
 /// not concern that state.
@@ -38,6 +41,36 @@ pub(super) fn purge(task: &TaskName, state: &mut State) {
         .recorder
         .write((is_undecodable && !state.term.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)));
     state.recorder.write(records::delete_owned(Owner::Task, task));
+    delete_logs(task, state);
+}
+
+/// Deletes what a new leader finds of tasks that do not exist.
+///
+/// Logs are written separately from the other records, so a leader leaves them behind if it fails right after a
+/// deletion, or during the first run of a task that it is creating. A restore keeps the journal entries of the tasks
+/// that it removes. The entry of an interrupted run stays until that run is guaranteed to have exited (O5).
+pub(super) fn delete_leftovers(
+    tasks_with_logs: &[TaskName],
+    journal: &Journal,
+    histories: &BTreeMap<TaskName, SavedHistory>,
+    state: &mut State,
+) {
+    let is_gone = |task: &TaskName, state: &State| {
+        !state.registry.is_known(task) && !histories.contains_key(task) && !state.term.is_undecodable(task)
+    };
+    for task in tasks_with_logs {
+        if is_gone(task, state) {
+            delete_logs(task, state);
+        }
+    }
+    for (task, run) in &journal.0 {
+        if is_gone(task, state) && !run.is_interrupted() {
+            state.recorder.write(records::delete_owned(Owner::Run, task));
+        }
+    }
+}
+
+fn delete_logs(task: &TaskName, state: &mut State) {
     if let Some(epoch) = state.recorder.epoch() {
         state.recorder.defer(DeferredAction::Output(Output::DeleteLogs(epoch, task.clone())));
     }

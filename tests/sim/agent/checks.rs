@@ -40,6 +40,7 @@ pub(super) struct Checks {
     restored_at: Option<SimTime>,
     /// The resources whose creation was acknowledged to Terraform.
     pub(super) resources: BTreeSet<u64>,
+    pub(super) tasks_with_logs: BTreeSet<TaskName>,
 }
 
 fn definition(spec: &TaskSpec) -> Definition {
@@ -105,6 +106,7 @@ impl World {
         self.check_holds(start, is_current);
         self.check_window(life, start);
         self.deployments.record_start(start);
+        self.store_log(life, &start.task);
         if is_current {
             self.check_guards(start);
             self.check_restore_pause(start);
@@ -207,6 +209,7 @@ impl World {
             self.check_guarded()?;
         }
         self.check_devices()?;
+        self.check_leftovers(leader, &values)?;
         if self.checks.manual_run_at.max(self.checks.restored_at) < self.checks.requested_at {
             return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));
         }

@@ -678,6 +678,7 @@ impl World {
                     let requests =
                         stored.tasks.registry(world.process(life).unwrap().coordinator.registry()).scan_requests();
                     stored.module_scans = world.read_modules(life.host, requests);
+                    stored.tasks_with_logs.extend(world.checks.tasks_with_logs.iter().cloned());
                     world.process(life).unwrap().reported.committed = values;
                     world.with_coordinator(life, |it, time| it.handle_recovered_data(epoch, Ok(stored), time));
                 };
@@ -728,6 +729,7 @@ impl World {
                 self.stats.count("adoptions");
                 self.check_adoption(life, run);
             }
+            Output::DeleteLogs(_, task) => self.delete_logs(life, &task),
             Output::RunFound { .. } => self.stats.count("runs found interrupted"),
             _ => {}
         }
