@@ -12,6 +12,8 @@ from .isolated import start
 
 COMMAND_TASKS = 50
 INSTANCES = 5
+# A task keeps 10 revisions, and every third one upgrades the provider.
+PINNED_RELEASES = 4
 MODULE = """variable "services" { type = any }
 resource "null_resource" "pool" {
   triggers = { applied = timestamp() }
@@ -94,6 +96,10 @@ class Site:
         until("it is elected again", lambda: self.others[0].get("/status/cluster")["leader"] == self.veteran.name, 0.5)
         self.settle()
 
+    def provider_copies(self) -> int:
+        names = (name for _, _, files in os.walk(self.veteran.home / "sync-tasks") for name in files)
+        return sum(name.startswith("terraform-provider-") for name in names)
+
     def age(self, number: int) -> None:
         """Does one round of everything."""
         module = str(self.work / "module")
@@ -107,3 +113,4 @@ class Site:
         self.veteran.cli("task delete", "-auto-approve", f"preview-{number}")
         self.fail_over()
         self.change_instances(5)
+        until("unused providers are removed", lambda: self.provider_copies() <= PINNED_RELEASES, 0.5)
