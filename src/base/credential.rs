@@ -144,19 +144,22 @@ pub fn is_single_line(text: &str) -> bool {
 }
 
 /// The last value that was read successfully.
-pub(crate) struct LastGood<T> {
-    pub(crate) value: T,
+#[derive(Debug)]
+pub struct LastGood<T> {
+    /// The value in effect.
+    pub value: T,
     /// Why the latest read failed, if it did.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 impl<T> LastGood<T> {
-    pub(crate) fn new(value: T) -> Self {
+    /// Starts with a value that was just read.
+    pub fn new(value: T) -> Self {
         Self { value, error: None }
     }
 
     /// Takes the result of a read. Logs an error once, and again when it changes.
-    pub(crate) fn update(&mut self, name: &str, result: Result<T, String>) {
+    pub fn update(&mut self, name: &str, result: Result<T, String>) {
         match result {
             Ok(value) => *self = Self::new(value),
             Err(error) if self.error.as_ref() == Some(&error) => {}

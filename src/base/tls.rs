@@ -61,12 +61,20 @@ impl Default for Client {
 }
 
 /// Certificates and keys that have no file of their own, such as those in a kubeconfig.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Inline {
     /// The trusted CAs.
     pub ca_pem: Option<Pem>,
     /// The client certificate and key.
     pub identity: Option<(Pem, Pem)>,
+}
+
+impl Inline {
+    /// Checks that the certificates can be parsed, and that the key belongs to its certificate.
+    pub fn check(&self) -> Result<(), FileError> {
+        self.ca_pem.as_ref().map(parse_ca).transpose()?;
+        self.identity.iter().try_for_each(|(cert, key)| parse_key_pair(cert, key).map(drop))
+    }
 }
 
 /// An IP address that a server's certificate must contain instead of the server's host.
@@ -89,7 +97,7 @@ impl Client {
     pub fn config_with(&self, inline: &Inline, expected: Option<ExpectedAddress>) -> Result<ClientConfig, FileError> {
         let mut files = self.last_good_files()?;
         if let (None, Some(pem), true) = (&files.trusted, &inline.ca_pem, self.verify) {
-            files.trusted = Some(Arc::new(build_trust_store("ca_cert", &pem.origin, std::slice::from_ref(pem))?));
+            files.trusted = Some(Arc::new(parse_ca(pem)?));
         }
         if let (None, Some((cert, key))) = (&files.key_pair, &inline.identity) {
             files.key_pair = Some(Arc::new(parse_key_pair(cert, key)?));
@@ -186,6 +194,10 @@ fn parse_key_pair(cert: &Pem, key: &Pem) -> Result<CertifiedKey, FileError> {
         return Err(cert_error(InconsistentKeys::KeyMismatch.into()));
     }
     Ok(CertifiedKey::new(chain, key))
+}
+
+fn parse_ca(pem: &Pem) -> Result<verify::TrustedCertificates, FileError> {
+    build_trust_store("ca_cert", &pem.origin, std::slice::from_ref(pem))
 }
 
 /// Builds a trust store from PEM data. `key` and `path` identify the setting in errors.

@@ -151,6 +151,13 @@ fn recorder() -> (String, Arc<Mutex<Vec<String>>>) {
 fn notifications_traces_and_inventories_follow_their_files() {
     let (sandbox, (url, heads)) = (Sandbox::new(), recorder());
     sandbox.file("token", "first\n");
+    let kubeconfig = json!({
+        "current-context": "it",
+        "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}],
+        "clusters": [{"name": "it", "cluster": {"server": url}}],
+        "users": [{"name": "it", "user": {"tokenFile": "token"}}],
+    });
+    sandbox.file("kubeconfig", kubeconfig.to_string());
     let token = r#"{{ file \"token\" }}"#;
     let agent = sandbox.start(&format!(
         r#"
@@ -158,6 +165,8 @@ fn notifications_traces_and_inventories_follow_their_files() {
         telemetry {{ otlp {{ endpoint = "{url}" headers = {{ authorization = "Bearer {token}" }} }} }}
         inventory "cmdb" {{ every = "1s" http_sd {{ url = "{url}/targets" authorization = "Bearer {token}" }} }}
         task {{ name = "lb" command = ["true"] condition "services" {{ inventory = "cmdb" names = ["web"] }} }}
+        inventory "pods" {{ every = "1s" kubernetes {{ kubeconfig = "kubeconfig" }} }}
+        task {{ name = "ingress" command = ["true"] condition "services" {{ inventory = "pods" names = ["web"] }} }}
         task {{ name = "flip" command = ["sh", "-c", "! rm flag && touch flag"] policy {{ retries = 0 }} }}
         "#
     ));
@@ -169,7 +178,7 @@ fn notifications_traces_and_inventories_follow_their_files() {
         for _ in 0..2 {
             sandbox.run(&["task", "run", "-wait", &address, "flip"]);
         }
-        for path in ["/hook", "/v1/traces", "/targets"] {
+        for path in ["/hook", "/v1/traces", "/targets", "/endpointslices"] {
             until(path, || heads.lock().unwrap().iter().any(|head| head.contains(path) && head.contains(expected)));
         }
     }

@@ -101,6 +101,30 @@ def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
         check((site.all[0].home / "calls").read_text() == "\n\n", "it is run again only for a rejected token")
 
 
+def unusable_files_keep_the_last_good_credentials(server: ApiServer, work: Path) -> None:
+    token, key = work / "rotated.token", work / "rotated.key"
+    token.write_text(server.token)
+    shutil.copy(work / "client.key", key)
+    file = Path(kubeconfig(work, {"client-certificate": "client.pem", "client-key": key.name}))
+    inventory = {"kubernetes": {"kubeconfig": str(file), "port": "http"}}
+    with agents(inventory) as site:
+        instances = site.poll()
+        run("openssl", "genpkey", "-algorithm=ed25519", f"-out={key}")
+        check(site.poll() == instances, "a key that does not match its certificate is not used")
+        file.unlink()
+        site.reload(inventory | {"every": "1h"})
+        check(site.poll() == instances, "a reload keeps a kubeconfig that is missing")
+        kubeconfig(work, {"tokenFile": token.name})
+        site.poll()
+        token.write_text("")
+        check(site.poll() == instances, "an empty token is not used")
+        token.write_text("revoked")
+        check("401" in site.ask("inventory refresh", "site"), "a new token is used")
+        token.unlink()
+        said = site.ask("inventory refresh", "site")
+        check("401" in said and token.name in said, "a rejection mentions the missing file", said)
+
+
 def mount_account(work: Path) -> None:
     """Installs the chart, and does what a kubelet does for its pods. Only this test sees the mount."""
     values = "rbac.create=true,rbac.nodePorts=true,rbac.namespaces={shop}"
@@ -129,6 +153,11 @@ def a_cluster_follows(server: ApiServer) -> None:
         server.wait()
         site.task_gets("the task follows again, with the rotated token", move_pod(server, "10.1.0.6"))
         site.task_gets("the watch resumes", move_pod(server, "10.1.0.7"))
+        for file in [ACCOUNT / "token", ACCOUNT / "ca.crt"]:
+            contents = file.read_text()
+            file.write_text("")
+            check(bool(site.poll()), f"a poll succeeds while the pod's {file.name} is empty")
+            file.write_text(contents)
         check(all(len(it) == 2 for it in site.runs()), "no run was missing an instance", site.runs())
 
 
@@ -247,6 +276,7 @@ def test(work: Path) -> None:
     create_slice(server, "web-empty")
     the_rights_of_the_sample_suffice(server, work)
     credentials_of_a_kubeconfig_work(server, work)
+    unusable_files_keep_the_last_good_credentials(server, work)
     kubeconfigs.compare_with_kubectl(work, server.token)
     mount_account(work)
     a_cluster_follows(server)

@@ -28,7 +28,7 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 const RETRIES_MAX: usize = 3;
 
 /// How to reach a server.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Connection {
     /// A URL, or `unix://` with a path.
     pub(super) address: String,

@@ -7,6 +7,7 @@ mod access;
 mod collection;
 mod credential;
 mod kubeconfig;
+mod last_good;
 mod objects;
 mod yaml;
 
@@ -59,9 +60,13 @@ impl Kubernetes {
     }
 
     async fn poll(&self, last_watch: Option<DropGuard>) -> Result<PollResult, Failure> {
-        let (client, namespace) = self.connect().await?;
+        let (client, namespace, file_error) = self.connect().await?;
         drop(last_watch);
-        let cache = with_timeout(self.timeout, &client.name, self.load_cache(&client, namespace)).await?;
+        let cache = with_timeout(self.timeout, &client.name, self.load_cache(&client, namespace)).await;
+        let cache = cache.map_err(|failure| match file_error {
+            Some(error) => failure.with_advice(&format!("using the last good credentials: {error}")),
+            None => failure,
+        })?;
         let (list, cache) = cache.instance_list().await?;
         let watch = stream::try_unfold(cache, |mut cache| async {
             cache.apply_next_changes().await?;
@@ -72,8 +77,8 @@ impl Kubernetes {
         Ok(PollResult { list, watch: Some(watch.boxed()) })
     }
 
-    /// Returns a client with the current credentials, and the namespace.
-    async fn connect(&self) -> Result<(Arc<Client>, String), Failure> {
+    /// Returns a client with the current credentials, the namespace, and [`ClientConfig::file_error`].
+    async fn connect(&self) -> Result<(Arc<Client>, String, Option<String>), Failure> {
         let environment = self.host.environment().await?;
         let settings = self.settings.clone();
         let shared_environment = Arc::clone(&environment);
@@ -81,10 +86,10 @@ impl Kubernetes {
         if let Some(plugin) = config.plugin.take() {
             self.credentials.get(plugin, &*environment).await?.add_to(&mut config);
         }
-        let ClientConfig { mut connection, authorization, namespace, .. } = config;
+        let ClientConfig { mut connection, authorization, namespace, file_error, .. } = config;
         connection.headers.extend(authorization.map(|value| ("authorization", value)));
         let client = Client::new("Kubernetes", connection, environment).await?;
-        Ok((Arc::new(client), namespace.unwrap_or_else(|| "default".to_owned())))
+        Ok((Arc::new(client), namespace.unwrap_or_else(|| "default".to_owned()), file_error))
     }
 
     async fn load_cache(&self, client: &Arc<Client>, namespace: String) -> Result<ObjectCache, Failure> {

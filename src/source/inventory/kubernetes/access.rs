@@ -6,7 +6,7 @@ use quorate_base::text_file;
 use quorate_base::tls::{self, Pem};
 
 use super::credential::ExecPlugin;
-use super::kubeconfig;
+use super::{kubeconfig, last_good};
 use crate::inventory::client::Connection;
 use crate::inventory::lister::{Failure, PollEnvironment};
 use crate::inventory::settings::{Kubernetes, TOKEN_VARIABLE, Tls};
@@ -15,7 +15,7 @@ use crate::inventory::settings::{Kubernetes, TOKEN_VARIABLE, Tls};
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The connection settings and credentials for an API server.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ClientConfig {
     pub(super) connection: Connection,
     /// The value of the `Authorization` header.
@@ -23,6 +23,8 @@ pub(super) struct ClientConfig {
     /// The credential plugin.
     pub(super) plugin: Option<ExecPlugin>,
     pub(super) namespace: Option<String>,
+    /// Why the files are unusable now, if this is their last good content.
+    pub(super) file_error: Option<String>,
 }
 
 impl ClientConfig {
@@ -34,10 +36,13 @@ impl ClientConfig {
         let mut config = if settings.address.is_some() && !requires_kubeconfig {
             // The local credentials may belong to another cluster.
             Self::default()
-        } else if requires_kubeconfig || !files.is_empty() {
-            kubeconfig::read(&files, settings.context.as_deref())?
         } else {
-            Self::in_cluster(environment)?
+            let result = if requires_kubeconfig || !files.is_empty() {
+                kubeconfig::read(&files, settings.context.as_deref())
+            } else {
+                Self::in_cluster(environment)
+            };
+            last_good::update(settings, environment, result)?
         };
         if let Some(address) = &settings.address {
             address.expose().clone_into(&mut config.connection.address);
@@ -71,8 +76,8 @@ impl ClientConfig {
         Ok(Self {
             connection: Connection { address: format!("https://{host}:{port}"), inline, ..Connection::default() },
             authorization: Some(bearer(&token)),
-            plugin: None,
             namespace: read(&account_dir.join("namespace")).ok().map(|name| name.trim().to_owned()),
+            ..Self::default()
         })
     }
 }

@@ -15,7 +15,7 @@ use crate::inventory::lister::{Failure, PollEnvironment};
 const EXPIRY_MARGIN: TimeDelta = TimeDelta::seconds(30);
 
 /// An invocation of a credential plugin.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct ExecPlugin {
     pub(super) argv: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
