@@ -38,8 +38,8 @@ struct Source {
 
 impl Credential {
     /// Makes each use call `read`, whose errors must not contain the secret. `name` identifies the credential in the
-    /// log. Two credentials with the same `definition` are equal, whatever their values. An empty credential takes
-    /// the last good value, if there is one.
+    /// log. Two credentials with the same `definition` are equal, whatever their values. An empty or malformed
+    /// credential takes the last good value, if there is one.
     #[must_use]
     pub fn reread_with<E: fmt::Display>(
         self,
@@ -52,7 +52,7 @@ impl Credential {
         let mut values = LAST_GOOD.lock().unwrap_or_else(PoisonError::into_inner);
         let first_value = || Arc::new(Mutex::new(LastGood::new(self.configured.clone())));
         let last_good = Arc::clone(values.entry((name.clone(), definition.clone())).or_insert_with(first_value));
-        let configured = if self.configured.expose().trim().is_empty() {
+        let configured = if self.configured.expose().trim().is_empty() || !syntax(self.configured.expose()) {
             last_good.lock().unwrap_or_else(PoisonError::into_inner).value.clone()
         } else {
             self.configured
@@ -190,6 +190,7 @@ mod tests {
             fs::write(&path, unusable).unwrap();
             assert_eq!(copy.current().expose(), "second", "{unusable:?}");
         }
+        assert_eq!(Credential::from("<no value>").reread_from(path.clone(), is_token).expose(), "second");
         let reloaded = Credential::default().reread_from(path, is_token);
         assert_eq!((reloaded.expose(), reloaded.current().expose(), reloaded.is_stale()), ("second", "second", true));
     }

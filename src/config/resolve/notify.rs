@@ -118,10 +118,12 @@ fn webhook_transport(
         problems.add(diagnostic.help("for example \"https://hooks.example.com/quorate\""));
         return None;
     }
+    // A secret may have several lines. A crash can leave a file full of zeros.
+    let is_text = |text: &str| !text.contains('\0');
     let secret = raw
         .secret
         .as_ref()
-        .map(|text| secret::credential(text, ("notify", "secret"), false, |_| true, config_context, problems));
+        .map(|text| secret::credential(text, ("notify", "secret"), false, is_text, config_context, problems));
     let format = match raw.format.as_ref().map(|it| it.value.as_str()) {
         None | Some("json") => Format::Json,
         Some("slack") => Format::Slack,
