@@ -31,7 +31,7 @@ fn services_matching_a_regexp_reach_the_module_with_all_attributes() {
         id: id.to_owned(),
         port: 8080,
         tags: HOSTILE.iter().map(ToString::to_string).collect(),
-        meta: map.clone(),
+        meta: map.clone().into(),
         node: "n".to_owned(),
         ..Instance::default()
     };

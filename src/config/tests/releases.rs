@@ -127,7 +127,7 @@ fn answer(query: &Query) -> Data {
                 name: "web".to_owned(),
                 address: "10.0.0.7".to_owned(),
                 port: 80,
-                meta: pairs,
+                meta: pairs.into(),
                 tags,
                 status: "passing".to_owned(),
                 node: "n1".to_owned(),

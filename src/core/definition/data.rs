@@ -53,8 +53,8 @@ pub struct Instance {
     pub address: String,
     /// Service port, or 0 if there is none.
     pub port: u16,
-    /// Service metadata.
-    pub meta: BTreeMap<String, String>,
+    /// Service metadata. The copies of an instance share it, as do the targets of an `http_sd` group.
+    pub meta: Arc<BTreeMap<String, String>>,
     /// Service tags, sorted.
     pub tags: Vec<String>,
     /// Service namespace. Empty in Consul Community Edition.

@@ -221,8 +221,7 @@ impl Inputs {
 
     /// A hash of these inputs alone.
     pub fn data_hash(&self, task: &TaskSpec) -> Fingerprint {
-        *blake3::hash(&serde_json::to_vec(&(self.document(task), self.trigger_only_data(task))).unwrap_or_default())
-            .as_bytes()
+        hash_json(&(self.document(task), self.trigger_only_data(task)))
     }
 
     /// A hash of these inputs and of the task's definition. Unlike the fingerprint of a run, it is the same on every
@@ -230,9 +229,15 @@ impl Inputs {
     pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
         let mut portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
         portable.run.rollout.outputs = self.exports_outputs;
-        let json = serde_json::to_vec(&(portable, self.document(task), self.trigger_only_data(task)));
-        *blake3::hash(&json.unwrap_or_default()).as_bytes()
+        hash_json(&(portable, self.document(task), self.trigger_only_data(task)))
     }
+}
+
+/// Hashes a value's JSON text without holding it in memory. A value that cannot be serialized counts as empty.
+fn hash_json(value: &impl serde::Serialize) -> Fingerprint {
+    let mut writer = std::io::BufWriter::new(blake3::Hasher::new());
+    let hasher = serde_json::to_writer(&mut writer, value).ok().and_then(|()| writer.into_inner().ok());
+    *hasher.unwrap_or_default().finalize().as_bytes()
 }
 
 /// The trigger of a run.

@@ -29,8 +29,8 @@ impl CommandRun<'_> {
     /// Writes the input and prepares the process.
     pub(super) async fn prepare(&self) -> Result<Spawn, AttemptError> {
         let (run, start) = (self.run, self.run.start);
-        let input = start.document().to_bytes();
-        let (dir, bytes, secrets) = (run.dir().to_owned(), input.clone(), run.secrets.clone());
+        let (dir, bytes, secrets) = (run.dir().to_owned(), start.document().to_bytes(), run.secrets.clone());
+        let piped_input = (bytes.len() <= PIPED_INPUT_MAX).then(|| bytes.clone());
         // The file is for operators, and for programs that do not read standard input. It is private because it may
         // contain secrets.
         let write = move || {
@@ -42,10 +42,10 @@ impl CommandRun<'_> {
         spawn.env = self.environment.for_run(&start.spec, &run.secrets);
         spawn.env.push(("QUORATE_INPUT".into(), absolute(&run.dir().join(INPUT_FILE)).into()));
         spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));
-        if input.len() > PIPED_INPUT_MAX {
-            spawn.launch.input = Some(absolute(&run.dir().join(INPUT_FILE)).into_os_string().into_encoded_bytes());
-        } else {
+        if let Some(input) = piped_input {
             spawn.stdin = input;
+        } else {
+            spawn.launch.input = Some(absolute(&run.dir().join(INPUT_FILE)).into_os_string().into_encoded_bytes());
         }
         Ok(spawn)
     }

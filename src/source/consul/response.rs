@@ -149,7 +149,7 @@ fn instance(entry: Entry) -> Instance {
         kind: service.kind.unwrap_or_default(),
         address: service.address.filter(|address| !address.is_empty()).unwrap_or_else(|| node_address.clone()),
         port: u16::try_from(port).unwrap_or_default(),
-        meta: service.meta.unwrap_or_default(),
+        meta: service.meta.unwrap_or_default().into(),
         tags,
         namespace: service.namespace.unwrap_or_default(),
         node: node.name,

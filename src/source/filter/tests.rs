@@ -73,7 +73,8 @@ fn errors_give_the_position_and_advice() {
 #[test]
 fn additional_syntax_and_large_expressions_are_evaluated() {
     let meta = [("a/b", "/x"), ("~1", "y"), ("0", "")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let instance = Instance { meta: meta.into(), namespace: "shop".to_owned(), ..Instance::default() };
+    let instance =
+        Instance { meta: std::sync::Arc::new(meta.into()), namespace: "shop".to_owned(), ..Instance::default() };
     for (text, expected) in [
         (r#""/Service/Meta/a~1b" == "/x""#, true),
         (r#"y in "/Service/Meta/~01""#, true),

@@ -25,10 +25,12 @@ use super::settings::{self, TOKEN_VARIABLE};
 
 /// The maximum number of targets, including duplicate and incomplete ones. An empty group counts as one.
 const TARGETS_MAX: usize = 2 * INSTANCES_MAX;
-/// The maximum size of all labels once each target has its own copy.
+/// The maximum size of all labels once each target has its own copy, as in a run's input.
 const LABEL_BYTES_MAX: usize = 512 << 20;
 /// The approximate memory that a label needs in addition to its text.
 const LABEL_OVERHEAD: usize = 64;
+
+type Labels = Arc<BTreeMap<String, String>>;
 
 /// The list at one URL.
 pub(super) struct HttpSd {
@@ -47,7 +49,7 @@ struct Group {
     #[serde(default, alias = "Targets", deserialize_with = "present")]
     targets: Option<Vec<Option<String>>>,
     #[serde(default, alias = "Labels", deserialize_with = "scalar_labels")]
-    labels: BTreeMap<String, String>,
+    labels: Labels,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
@@ -56,9 +58,9 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Opti
     nullable(deserializer).map(Some)
 }
 
-fn scalar_labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+fn scalar_labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Labels, D::Error> {
     let labels: BTreeMap<String, Value> = nullable(deserializer)?;
-    Ok(labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect_map())
+    Ok(labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect_map().into())
 }
 
 impl<'de> Deserialize<'de> for Groups {
@@ -102,7 +104,7 @@ impl<'de> Visitor<'de> for GroupsVisitor {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Entry<'a> {
     target: &'a str,
-    labels: &'a BTreeMap<String, String>,
+    labels: &'a Labels,
 }
 
 impl Lister for HttpSd {
@@ -166,7 +168,7 @@ fn to_instance_list(groups: Groups, settings: &settings::HttpSd) -> Result<Insta
             instance.id = format!("{}-{}", instance.id, instance.address);
         }
         if ids.insert(instance.id.clone()) {
-            instances.push((instance, entry.labels));
+            instances.push(instance);
         } else {
             skipped.push(SkippedEntry {
                 entry: entry.target.to_owned(),
@@ -174,8 +176,6 @@ fn to_instance_list(groups: Groups, settings: &settings::HttpSd) -> Result<Insta
             });
         }
     }
-    InstanceList::check_count(instances.len())?;
-    let instances = instances.into_iter().map(|(it, labels)| Instance { meta: labels.clone(), ..it }).collect();
     Ok(InstanceList { skipped, ..InstanceList::new(instances)? })
 }
 
@@ -203,7 +203,7 @@ fn require_label(entries: &BTreeSet<Entry<'_>>, key: &str, label: &str) -> Resul
 }
 
 impl Entry<'_> {
-    /// Converts the entry to an instance without `meta`, or returns the reason to skip it.
+    /// Converts the entry to an instance, or returns the reason to skip it.
     fn instance(&self, settings: &settings::HttpSd) -> Result<Instance, String> {
         let name = settings.name.as_deref().map_or_else(|| self.label(&settings.name_label), Ok)?;
         let (host, port) = host_and_port(self.target.trim()).ok_or("its port is not a number from 0 to 65535")?;
@@ -217,6 +217,7 @@ impl Entry<'_> {
             name: name.to_owned(),
             address: address.to_owned(),
             port,
+            meta: Arc::clone(self.labels),
             status: PASSING.to_owned(),
             ..Instance::default()
         })
@@ -285,7 +286,9 @@ mod tests {
             json!({"targets": targets, "labels": {"role": "web", "ip": "10.0.0.1", "note": note}})
         };
         let long_note = "x".repeat(1 << 20);
-        assert_eq!(read(&[group(2, &long_note)]).unwrap().instances[1].meta["note"], long_note);
+        let instances = read(&[group(2, &long_note)]).unwrap().instances;
+        assert_eq!(instances[1].meta["note"], long_note);
+        assert!(Arc::ptr_eq(&instances[0].meta, &instances[1].meta), "the labels are not copied");
         for (large, limit) in [(group(TARGETS_MAX, ""), "500000 targets"), (group(513, &long_note), "512 MiB")] {
             let failure = read(&[group(1, ""), large, group(1, "")]).map(drop).unwrap_err();
             assert!(failure.fault.message.contains(limit), "{failure}");

@@ -197,7 +197,7 @@ impl Fields {
             port: self.take("port", "a number from 0 to 65535", |value| {
                 scalar(value)?.trim().trim_end_matches(".0").parse().ok()
             })?,
-            meta: self.map("meta")?,
+            meta: self.map("meta")?.into(),
             tags,
             namespace: self.text("namespace")?,
             status: if status.is_empty() { PASSING.to_owned() } else { status },

@@ -234,7 +234,11 @@ impl InstanceCollector<'_> {
             address: address.to_owned(),
             port: number,
             status: status(is_ready),
-            meta: [("port_name".to_owned(), port.name.clone()), ("protocol".to_owned(), protocol.to_owned())].into(),
+            meta: BTreeMap::from([
+                ("port_name".to_owned(), port.name.clone()),
+                ("protocol".to_owned(), protocol.to_owned()),
+            ])
+            .into(),
             namespace: self.namespace.to_owned(),
             node: node.to_owned(),
             ..Instance::default()

@@ -212,7 +212,11 @@ impl Health {
             port: it.port,
             tags: it.tags.clone(),
             status: status(is_healthy(it) && !(is_unknown(it) && available_services.contains(&it.service_name))),
-            meta: [("job".to_owned(), it.job.clone()), ("allocation".to_owned(), it.allocation.clone())].into(),
+            meta: BTreeMap::from([
+                ("job".to_owned(), it.job.clone()),
+                ("allocation".to_owned(), it.allocation.clone()),
+            ])
+            .into(),
             namespace: namespace.to_owned(),
             node_id: it.node.clone(),
             node_datacenter: it.datacenter.clone(),

@@ -148,7 +148,7 @@ proptest! {
             name: any.clone(),
             port,
             tags: vec![text(3), any.clone()],
-            meta: map.clone(),
+            meta: map.clone().into(),
             node: text(4),
             node_meta: map.clone(),
             node_tagged_addresses: map.clone(),
