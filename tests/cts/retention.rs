@@ -85,6 +85,31 @@ fn a_single_agent_removes_the_providers_of_a_destroyed_task() {
     assert_eq!(copies(&tasks), ["3.1.0"]);
     succeeds(&sandbox, "task destroy -auto-approve -delete edge");
     until("the provider is removed", || copies(&tasks).is_empty());
+
+    succeeds(&sandbox, "snapshot save after.snap");
+    let snapshot = String::from_utf8_lossy(&fs::read(sandbox.path().join("after.snap")).unwrap()).into_owned();
+    assert!(!snapshot.contains("task-revision/edge"), "the module is still stored");
+    deploy(&sandbox, "");
+    assert_eq!(copies(&tasks), ["3.1.0"]);
+}
+
+#[test]
+fn a_task_that_is_never_confirmed_keeps_only_the_providers_of_its_last_plan() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
+    install_from(&mut sandbox, &mirror, "");
+    let _agent = sandbox.serve("");
+    fs::write(sandbox.path().join("task.hcl"), task("edge", "it", SERVICES)).unwrap();
+    for version in ["3.1.0", "3.2.0"] {
+        add_packed_release(&mirror, version);
+        let constraint = format!("provider \"null\" {{ version = \"{version}\" }}");
+        sandbox.module("it", &module("null", &constraint));
+        let output = cli(&sandbox, "task deploy -task-file=task.hcl");
+        assert!(copies(&tasks).contains(&version.into()), "{output:?}");
+    }
+    assert!(!succeeds(&sandbox, "task list").contains("edge"));
+    until("the first release is removed", || copies(&tasks) == ["3.2.0"]);
 }
 
 #[test]

@@ -66,6 +66,7 @@ impl<'a> Attempt<'a> {
             };
         }
         if !start.is_speculative() {
+            super::pruning::record_run(runner, start).await;
             return self.run_in_directory(start).await;
         }
         let speculative_start = match speculative::create_directory(start, &runner.working_dir).await {

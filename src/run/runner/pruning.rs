@@ -5,20 +5,24 @@
 //!   otherwise in the task directory.
 //! - A deleted task keeps its providers, because an operator may destroy its resources by hand. Once they are destroyed
 //!   or its state is deleted, its directory is abandoned and keeps none.
+//! - The directory of a task that was planned but never created is abandoned after a while ([`recent_runs`]).
 //!
 //! This agent learns of new revisions with a delay, so a release is removed only if two consecutive passes agree.
+
+mod recent_runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_base::runtime;
+use quorate_base::{clock, runtime};
 use quorate_cluster::collections::Collect as _;
+use quorate_core::definition::TaskSpec;
 use quorate_core::records::WORKSPACE;
 use quorate_core::registry::TaskRegistry;
-use quorate_core::task::TaskName;
+use quorate_core::task::{StartAttempt, TaskName};
 use quorate_terraform::binary::Kind;
 use quorate_terraform::directory::real_path;
 use quorate_terraform::revision::releases::{self, Releases};
@@ -26,6 +30,7 @@ use quorate_terraform::revision::{ProviderStore, TerraformCli, remove_all};
 use quorate_terraform::steps::PLAN_FILE;
 use tracing::{debug, info};
 
+pub(super) use self::recent_runs::RecentRuns;
 use super::Runner;
 use super::run_user::RunUser;
 
@@ -70,6 +75,8 @@ struct Tasks {
     registry: TaskRegistry,
     /// The deleted tasks whose resources were destroyed.
     destroyed: BTreeSet<TaskName>,
+    /// The tasks that ran on this agent and are not stored.
+    unstored: Vec<Arc<TaskSpec>>,
     /// The directories in which runs are executing.
     active_dirs: Vec<PathBuf>,
 }
@@ -86,7 +93,27 @@ impl Tasks {
                 destroyed.insert(task);
             }
         }
-        Some(Self { registry, destroyed, active_dirs: runner.terraform.directories.in_use().await })
+        let recent_runs = &runner.terraform.recent_runs;
+        let unstored = recent_runs.lock().await.unstored(|task| is_stored(&registry, task), clock::now().mono);
+        Some(Self { registry, destroyed, unstored, active_dirs: runner.terraform.directories.in_use().await })
+    }
+}
+
+/// Whether the cluster or this agent's files have a task, even a deleted one.
+fn is_stored(registry: &TaskRegistry, task: &str) -> bool {
+    registry.stored_tasks().contains_key(task) || registry.local_config().spec(task).is_some()
+}
+
+/// Records a run that may install providers in its task directory.
+pub(super) async fn record_run(runner: &Runner, start: &StartAttempt) {
+    if start.spec.module().is_none() {
+        return;
+    }
+    let mut recent_runs = runner.terraform.recent_runs.lock().await;
+    if runner.terraform.revisions.module_reader.registry().is_some_and(|registry| registry.has(&start.task)) {
+        recent_runs.record_stored(&start.spec);
+    } else {
+        recent_runs.record_new(&start.spec, start.kind.applies(), clock::now().mono);
     }
 }
 
@@ -164,7 +191,14 @@ pub async fn prune_providers(runner: Weak<Runner>) {
 }
 
 /// Returns the usage of each data directory, and the releases that the provider store must keep.
-fn read_usages(runner: &Runner, Tasks { registry, destroyed, .. }: &Tasks) -> (BTreeMap<PathBuf, Usage>, Releases) {
+fn read_usages(runner: &Runner, tasks: &Tasks) -> (BTreeMap<PathBuf, Usage>, Releases) {
+    let Tasks { registry, destroyed, unstored, .. } = tasks;
+    let locate = |spec: &TaskSpec| {
+        (
+            real_path(&spec.working_dir),
+            TerraformCli::new(Kind::Terraform, &Vec::from_iter(runner.templates(spec).run_env)),
+        )
+    };
     let (mut usages, mut needed) = (BTreeMap::<PathBuf, Usage>::new(), Releases::new());
     for (name, task) in registry.stored_tasks() {
         let modules = task.revisions.iter().filter_map(|revision| revision.module.as_ref());
@@ -173,8 +207,7 @@ fn read_usages(runner: &Runner, Tasks { registry, destroyed, .. }: &Tasks) -> (B
         let revisions = task.revisions.iter().filter(|revision| revision.spec.module().is_some());
         let by_location = revisions.map(|it| ((&it.spec.working_dir, it.rejection.is_some()), it)).collect_map();
         for spec in by_location.values().map(|revision| registry.spec_of(revision)) {
-            let dir = real_path(&spec.working_dir);
-            let cli = TerraformCli::new(Kind::Terraform, &Vec::from_iter(runner.templates(&spec).run_env));
+            let (dir, cli) = locate(&spec);
             let account = spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).ok());
             let store = ProviderStore::new(&runner.terraform.standby_dir, account.map(|it| it.user.uid));
             let unused = Usage { cli, is_abandoned: true, ..Usage::default() };
@@ -186,6 +219,9 @@ fn read_usages(runner: &Runner, Tasks { registry, destroyed, .. }: &Tasks) -> (B
             }
             usage.dirs.insert(dir);
         }
+    }
+    for (dir, cli) in unstored.iter().map(|spec| locate(spec)) {
+        usages.entry(dir.join(&cli.data_dir)).or_insert(Usage { cli, ..Usage::default() }).dirs.insert(dir);
     }
     (usages, needed)
 }

@@ -9,6 +9,7 @@ use tokio::sync::{Mutex, OnceCell};
 use tracing::{info, warn};
 
 use super::directory_locks::{DirectoryLocks, KeyedLocks};
+use super::pruning::RecentRuns;
 use super::revision::RunRevisions;
 
 /// The binary, settings and locks shared by all module runs.
@@ -28,6 +29,7 @@ pub struct TerraformTools {
     pub(super) state_urls: KeyedLocks<String>,
     pub(super) revisions: RunRevisions,
     pub(super) saved_plans: Mutex<SavedPlans>,
+    pub(super) recent_runs: Mutex<RecentRuns>,
 }
 
 impl TerraformTools {
@@ -43,6 +45,7 @@ impl TerraformTools {
             state_urls: KeyedLocks::default(),
             revisions,
             saved_plans: Mutex::default(),
+            recent_runs: Mutex::default(),
         }
     }
 
