@@ -171,7 +171,7 @@ fn notifications_traces_and_inventories_follow_their_files() {
         "#
     ));
     agent.wait_leading();
-    for (contents, expected) in [("first", "first"), ("second\n", "second"), ("\n", "second")] {
+    for (contents, expected) in [("first", "first"), ("second\n", "second"), ("\n", "second"), ("thi\0\0", "second")] {
         sandbox.file("token", contents);
         heads.lock().unwrap().clear();
         let address = format!("-http-addr={}", agent.api_client().addr);

@@ -70,13 +70,10 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(StatusCode::OK, &RequestId { request_id: call.id() }))
 }
 
-/// Deletes the state of a task that was destroyed and deleted. If that fails, `quorate status` lists the state. A state in
-/// another backend stays there, but the cluster drops the revision and the location that it kept for that state.
+/// Deletes the state of a task that was destroyed and deleted. If that fails, `quorate status` lists the state.
 pub(super) async fn delete_if_empty(context: &LeaderContext<'_>, task: &str) {
     let states = StateStore { context };
-    if let Ok(None) = states.summary(task).await {
-        drop(context.handle.request::<()>(Request::StateRemoved { task: task.into(), to: None }).await);
-    } else if let Ok(Some((summary, content))) = states.current(task).await
+    if let Ok(Some((summary, content))) = states.current(task).await
         && summary.errored.is_empty()
         && !StateFile::read(&content).has_managed_resources()
     {

@@ -107,9 +107,6 @@ fn webhook_transport(
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
 ) -> Option<Transport> {
-    let is_url = |text: &str| {
-        reqwest::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
-    };
     let url = secret::credential(webhook, ("notify", "webhook"), false, is_url, config_context, problems);
     if !is_url(url.expose()) && !url.expose().is_empty() {
         // Do not show the address, because it may contain a secret.
@@ -118,8 +115,6 @@ fn webhook_transport(
         problems.add(diagnostic.help("for example \"https://hooks.example.com/quorate\""));
         return None;
     }
-    // A secret may have several lines. A crash can leave a file full of zeros.
-    let is_text = |text: &str| !text.contains('\0');
     let secret = raw
         .secret
         .as_ref()
@@ -137,4 +132,14 @@ fn webhook_transport(
     };
     let ca_cert = raw.ca_cert.as_ref().map(|path| config_context.path(&path.value));
     Some(Transport::Webhook { url, secret, format, ca_cert })
+}
+
+/// A crash can leave zeros in a file. Anything else may be part of a secret, even a line break.
+fn is_text(text: &str) -> bool {
+    !text.contains('\0')
+}
+
+fn is_url(text: &str) -> bool {
+    is_text(text)
+        && reqwest::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
 }
