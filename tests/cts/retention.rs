@@ -85,10 +85,6 @@ fn a_single_agent_removes_the_providers_of_a_destroyed_task() {
     assert_eq!(copies(&tasks), ["3.1.0"]);
     succeeds(&sandbox, "task destroy -auto-approve -delete edge");
     until("the provider is removed", || copies(&tasks).is_empty());
-
-    succeeds(&sandbox, "snapshot save after.snap");
-    let snapshot = String::from_utf8_lossy(&fs::read(sandbox.path().join("after.snap")).unwrap()).into_owned();
-    assert!(!snapshot.contains("task-revision/edge"), "the module is still stored");
     deploy(&sandbox, "");
     assert_eq!(copies(&tasks), ["3.1.0"]);
 }

@@ -71,6 +71,9 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
 }
 
 /// Deletes the state of a task that was destroyed and deleted. If that fails, `quorate status` lists the state.
+///
+/// A state in another backend stays, and so must its recorded location. Without that, a new task with this name could
+/// start from an outdated copy.
 pub(super) async fn delete_if_empty(context: &LeaderContext<'_>, task: &str) {
     let states = StateStore { context };
     if let Ok(Some((summary, content))) = states.current(task).await
