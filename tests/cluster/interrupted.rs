@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
-use test_support::{Site, Task, binary, eventually, wait_for};
+use test_support::{Site, Task, binary, eventually};
 
 pub(crate) fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
     let answer = site[agent].get(&format!("/v1/runs?task={task}")).filter(|answer| answer.status == 200);
@@ -75,22 +75,22 @@ fn a_run_interrupted_by_a_leader_crash_stays_in_the_history_with_its_log() {
 #[test]
 fn a_new_leader_deletes_the_logs_of_a_task_that_does_not_exist() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
-    "log_level = \"DEBUG\"\n".clone_into(&mut site.shape.more);
     site.bootstrap();
-    let id_file = site.path().join("run");
-    let script = format!("echo $QUORATE_RUN_ID > {}; echo begun; exec sleep 600", id_file.display());
+    let has_logs = |agent| {
+        let file = site.path().join("saved.snap");
+        let is_saved = site.command(agent, &["snapshot", "save", file.to_str().unwrap()]).status.success();
+        is_saved.then(|| String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("log/preview/"))
+    };
     let condition = json!({"schedule": {"cron": "0 0 1 1 *"}});
-    let task = json!({"task": {"name": "preview", "command": ["/bin/sh", "-c", script], "condition": condition}});
+    let task = json!({"task": {"name": "preview", "command": ["/bin/sleep", "600"], "condition": condition}});
     let client = site[0].api_client();
     let creation = std::thread::spawn(move || client.send("POST", "/v1/tasks?run=now", Some(&task)));
-    site[0].wait_log("stored the output of active runs");
-    let run = wait_for("the run has an ID", || std::fs::read_to_string(&id_file).ok().filter(|id| id.ends_with('\n')));
+    eventually("the log of the first run is stored", || has_logs(0) == Some(true));
 
     site[0].kill();
     creation.join().unwrap();
     site.wait_leader(1, &[1, 2]);
-    let path = format!("/v1/runs/{}/log", run.trim());
-    eventually("the log is deleted", || site[1].get(&path).is_some_and(|answer| answer.status == 404));
+    eventually("the log is deleted", || has_logs(1) == Some(false));
     site.end();
 }
 
