@@ -159,8 +159,8 @@ impl<T> LastGood<T> {
     }
 
     /// Takes the result of a read. Logs an error once, and again when it changes.
-    pub fn update(&mut self, name: &str, result: Result<T, String>) {
-        match result {
+    pub fn update(&mut self, name: &str, result: Result<T, impl fmt::Display>) {
+        match result.map_err(|error| error.to_string()) {
             Ok(value) => *self = Self::new(value),
             Err(error) if self.error.as_ref() == Some(&error) => {}
             Err(error) => {

@@ -79,7 +79,7 @@ impl<T> FileCache<T> {
             if result.is_ok() {
                 tracing::info!(credential = name, "read a new certificate");
             }
-            entry.last_good.update(&name, result.map(Arc::new).map_err(|error| error.to_string()));
+            entry.last_good.update(&name, result.map(Arc::new));
             entry.stamps = stamps;
         }
         Ok(Arc::clone(&entry.last_good.value))
