@@ -17,7 +17,7 @@ fn cli(sandbox: &CtsSandbox, words: &str) -> Output {
 }
 
 #[track_caller]
-fn succeeds(sandbox: &CtsSandbox, words: &str) -> String {
+pub(crate) fn succeeds(sandbox: &CtsSandbox, words: &str) -> String {
     let output = cli(sandbox, words);
     assert!(output.status.success(), "{words}: {output:?}");
     stdout(&output)
@@ -67,6 +67,25 @@ fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision
         deploy(&sandbox, &format!("description = \"{edit}\""));
     }
     until("no revision needs the second release", || copies(&tasks) == ["3.1.0"]);
+}
+
+#[test]
+fn a_provider_is_stored_once_without_another_run_and_a_waiting_plan_still_applies() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
+    install_from(&mut sandbox, &mirror, "");
+    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    add_packed_release(&mirror, "3.1.0");
+    let agent = sandbox.serve(&cluster(&task("edge", "it", &format!("approval = \"always\"\n{SERVICES}"))));
+    let plan =
+        wait_for("a plan waits", || agent.get("cluster/tasks")["tasks"][0]["plan"]["id"].as_str().map(String::from));
+    until("only the store has a copy", || copies(&tasks.join("edge")).is_empty() && copies(&tasks) == ["3.1.0"]);
+
+    fs::remove_dir_all(mirror.join("registry.terraform.io")).unwrap();
+    assert_eq!(agent.call("POST", &format!("tasks/edge/approve?plan={plan}"), None).0, 202);
+    succeeds(&sandbox, "task wait edge");
+    assert_eq!(agent.get("cluster/state/edge")["resources"][0]["type"], "null_resource");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Removes the provider releases that nothing on this agent needs any longer.
 //!
-//! - A task directory keeps the releases in its lock file, which its processes and its saved plan use.
+//! - A task directory keeps the releases in its lock file, which its processes and its saved plan use. If the
+//!   provider store has the same files, the directory keeps only a symlink.
 //! - A release that a stored revision pins keeps one copy for a rollback: in the provider store if it is there, and
 //!   otherwise in the task directory.
 //! - A deleted task keeps its providers, because an operator may destroy its resources by hand. Once they are destroyed
@@ -9,6 +10,7 @@
 //!
 //! This agent learns of new revisions with a delay, so a release is removed only if two consecutive passes agree.
 
+mod duplicates;
 mod recent_runs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +30,10 @@ use quorate_terraform::directory::real_path;
 use quorate_terraform::revision::releases::{self, Releases};
 use quorate_terraform::revision::{ProviderStore, TerraformCli, remove_all};
 use quorate_terraform::steps::PLAN_FILE;
+use tokio::sync::OwnedMutexGuard;
 use tracing::{debug, info};
 
+use self::duplicates::Deduplicator;
 pub(super) use self::recent_runs::RecentRuns;
 use super::Runner;
 use super::run_user::RunUser;
@@ -44,12 +48,21 @@ struct Usage {
     /// The task directories.
     dirs: BTreeSet<PathBuf>,
     cli: TerraformCli,
+    /// The provider store of the tasks' user, or `None` if it does not keep their releases.
+    store: Option<ProviderStore>,
     /// The pinned releases that the provider store does not have.
     retained: Releases,
     is_abandoned: bool,
 }
 
 impl Usage {
+    /// Locks the directories, or gives up after a while. Waiting in line gets a turn between the runs of a task that is
+    /// always busy.
+    async fn lock(&self, runner: &Runner) -> Option<Vec<OwnedMutexGuard<()>>> {
+        let locks = self.dirs.iter().map(|dir| runner.terraform.directories.lock(dir));
+        tokio::time::timeout(PERIOD, futures_util::future::join_all(locks)).await.ok()
+    }
+
     /// Returns the installed releases that can be removed, or none if a lock file is unreadable.
     fn unneeded(&self) -> Releases {
         let mut unneeded = self.dirs.first().map(|dir| releases::installed(dir, &self.cli)).unwrap_or_default();
@@ -136,7 +149,11 @@ impl Pass {
         }
         for (data_dir, (usage, unneeded)) in &self.data_dirs {
             if !usage.is_abandoned || !unneeded.is_empty() {
-                usages.entry(data_dir.clone()).or_insert_with(|| Usage { is_abandoned: true, ..usage.clone() });
+                usages.entry(data_dir.clone()).or_insert_with(|| Usage {
+                    is_abandoned: true,
+                    store: None,
+                    ..usage.clone()
+                });
             }
         }
         needed.extend(tasks.active_dirs.iter().flat_map(|dir| releases::locked(dir).unwrap_or_default()));
@@ -160,10 +177,7 @@ impl Pass {
             if candidates.is_empty() {
                 continue;
             }
-            // Waiting in line gets a turn between the runs of a task that is always busy.
-            let locks =
-                futures_util::future::join_all(usage.dirs.iter().map(|it| runner.terraform.directories.lock(it)));
-            if let Ok(_locks) = tokio::time::timeout(PERIOD, locks).await {
+            if let Some(_locks) = usage.lock(runner).await {
                 let usage = usage.clone();
                 drop(runtime::spawn_blocking(move || usage.remove(&candidates)).await);
             }
@@ -177,7 +191,7 @@ impl Pass {
 
 /// Removes unneeded providers periodically, until the agent shuts down.
 pub async fn prune_providers(runner: Weak<Runner>) {
-    let mut previous = Pass::default();
+    let (mut previous, mut deduplicator) = (Pass::default(), Deduplicator::default());
     loop {
         let task_count = u32::try_from(previous.data_dirs.len()).unwrap_or(u32::MAX);
         tokio::time::sleep(PERIOD.max(PERIOD_PER_TASK * task_count)).await;
@@ -186,6 +200,7 @@ pub async fn prune_providers(runner: Weak<Runner>) {
         let (last, reader) = (previous.clone(), runner.clone());
         let Ok(pass) = runtime::spawn_blocking(move || last.next(&reader, &tasks)).await else { return };
         pass.remove(&previous, &runner).await;
+        deduplicator.run(&pass, &runner).await;
         previous = pass;
     }
 }
@@ -216,6 +231,7 @@ fn read_usages(runner: &Runner, tasks: &Tasks) -> (BTreeMap<PathBuf, Usage>, Rel
                 usage.is_abandoned = false;
                 usage.retained.extend(pinned.iter().filter(|release| !store.has(release)).cloned());
                 needed.extend(&pinned | &releases::locked(&dir).unwrap_or_default());
+                usage.store.get_or_insert(store);
             }
             usage.dirs.insert(dir);
         }

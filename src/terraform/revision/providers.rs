@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -102,6 +102,25 @@ impl ProviderStore {
         Ok(Some((package, destination)))
     }
 
+    /// Returns the releases in a task's lock file that both the task directory and the store have a copy of.
+    pub fn duplicates(&self, dir: &Path, cli: &TerraformCli) -> Releases {
+        let mut duplicates = releases::locked(dir).unwrap_or_default();
+        duplicates.retain(|release| InstalledCopy::open(dir, cli, release).is_ok() && self.has(release));
+        duplicates
+    }
+
+    /// Replaces one of the [`Self::duplicates`] with a symlink. Fails if the store has different files for the release.
+    pub fn deduplicate(&self, dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<()> {
+        let InstalledCopy { parent, platform, tree } = InstalledCopy::open(dir, cli, release)?;
+        let files = Files::read_installed(&tree)?;
+        let stored = children(&self.dir)
+            .map(|mirror| mirror.join(release).join(&platform))
+            .find(|stored| has_files(stored, &files))
+            .ok_or_else(|| io::Error::other("the stored copy has different files"))?;
+        tree::remove(&parent, &platform)?;
+        Ok(rustix::fs::symlinkat(stored, parent, platform)?)
+    }
+
     /// Returns the mirrors of all users under `base` that hold none of the `needed` releases.
     pub fn unneeded_mirrors(base: &Path, needed: &Releases) -> Vec<PathBuf> {
         // A directory with an extension is a copy in progress.
@@ -172,6 +191,24 @@ impl Providers {
     }
 }
 
+/// A task directory's own copy of a provider.
+struct InstalledCopy {
+    parent: OwnedFd,
+    platform: String,
+    tree: Tree,
+}
+
+impl InstalledCopy {
+    /// Fails if the release is missing, or is a symlink to the store, a plugin cache or a mirror.
+    fn open(dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<Self> {
+        let providers = releases::open(dir, cli)?;
+        let package = with_platform(providers.path(), release).ok_or(io::ErrorKind::NotFound)?;
+        let (parent, platform) = tree::open_parent(providers.as_fd(), package.as_bytes())?;
+        let platform = platform.to_string_lossy().into_owned();
+        Ok(Self { tree: Tree::open_installed(&parent, &platform)?, parent, platform })
+    }
+}
+
 /// Returns the path under `providers` of each symlink into a store.
 fn links_to_stores(data_dir: &Directory) -> Vec<Vec<u8>> {
     let entries = Tree::open_installed(data_dir, "providers").and_then(|tree| tree.list(true)).unwrap_or_default();
@@ -237,4 +274,39 @@ fn create_readable_dir(dir: &Path) -> io::Result<()> {
 pub fn remove_all(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
     tree::remove(Directory::open_following_symlink(parent)?, &name.to_string_lossy())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RELEASE: &str = "example.com/acme/fw/1.0.0";
+    const PACKAGE: &str = ".terraform/providers/example.com/acme/fw/1.0.0/linux_amd64";
+
+    fn install(dir: &Path, binary: &str) -> PathBuf {
+        let file = dir.join(PACKAGE).join("terraform-provider-fw");
+        fs::create_dir_all(dir.join(PACKAGE)).unwrap();
+        fs::write(&file, binary).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o755)).unwrap();
+        fs::write(dir.join(lock::FILE), "provider \"example.com/acme/fw\" {\n  version = \"1.0.0\"\n}\n").unwrap();
+        file
+    }
+
+    #[test]
+    fn only_an_identical_copy_is_replaced_with_a_symlink() {
+        let (base, cli) = (tempfile::tempdir().unwrap(), TerraformCli::default());
+        let store = ProviderStore::new(base.path(), None);
+        let [same, rebuilt, cached] = ["same", "rebuilt", "cached"].map(|name| base.path().join(name));
+        let binaries = [install(&same, "one"), install(&rebuilt, "two"), install(&cached, "one")];
+        fs::rename(cached.join(PACKAGE), base.path().join("cache")).unwrap();
+        std::os::unix::fs::symlink(base.path().join("cache"), cached.join(PACKAGE)).unwrap();
+        let duplicates = || [&same, &rebuilt, &cached].map(|dir| store.duplicates(dir, &cli).len());
+        assert_eq!(duplicates(), [0, 0, 0]);
+
+        store.find(&same, &same).unwrap();
+        assert_eq!(duplicates(), [1, 1, 0]);
+        let replaced = [&same, &rebuilt, &cached].map(|dir| store.deduplicate(dir, &cli, RELEASE).is_ok());
+        assert_eq!((replaced, duplicates()), ([true, false, false], [0, 1, 0]));
+        assert_eq!(binaries.map(|file| fs::read_to_string(file).unwrap()), ["one", "two", "one"]);
+    }
 }

@@ -47,7 +47,8 @@ pub fn remove(dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<()> {
     tree::remove(parent, &version.to_string_lossy())
 }
 
-fn open(dir: &Path, cli: &TerraformCli) -> io::Result<Directory> {
+/// Opens the directory that `init` installs providers in.
+pub(super) fn open(dir: &Path, cli: &TerraformCli) -> io::Result<Directory> {
     // Opening a missing data directory would create it.
     dir.join(&cli.data_dir).metadata()?;
     cli.open_data_dir(dir)?.subdir("providers")
