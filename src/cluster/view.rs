@@ -198,6 +198,11 @@ pub struct View {
 }
 
 impl View {
+    /// Whether the local replica has nothing to catch up with. Until then, it may have the data of the last shutdown.
+    pub fn has_current_data(&self) -> bool {
+        self.leader.is_some() && self.caught_up || self.mode == LeadershipMode::Alive
+    }
+
     /// The view of an agent that knows nothing yet.
     pub(super) fn empty(settings: &Settings, observer: MemberId) -> Self {
         Self {

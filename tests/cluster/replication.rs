@@ -87,3 +87,23 @@ fn a_reload_updates_the_leaders_tasks_and_reports_followers_with_different_files
     assert_eq!(names(&site, 2), ["new", "tick"]);
     site.end();
 }
+
+#[test]
+fn a_restarted_follower_does_not_report_the_changes_that_it_missed_as_differences() {
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("edited"), Task::once("omitted")]);
+    site.shape.more = String::new();
+    site.bootstrap();
+    site.wait_all_succeeded(0);
+    assert!(site[2].stop().success());
+    site.shape.tasks = vec![Task::ticking("edited"), Task::once("added"), Task::once("omitted")];
+    site.configure(0);
+    assert!(site.command(0, &["reload"]).status.success());
+    site.shape.tasks.pop();
+    site.start(2);
+    let is_warning = |line: &&str| line.contains("define tasks differently") && line.contains("a3");
+    eventually("a3 reports its files", || site[0].log().lines().any(|line| is_warning(&line)));
+    let log = site[0].log();
+    let warning = log.lines().find(is_warning).unwrap();
+    assert_eq!(["edited", "added", "omitted"].map(|task| warning.contains(task)), [false, false, true], "{warning}");
+    site.end();
+}

@@ -108,8 +108,8 @@ pub(super) struct EventLoop {
     execution: Execution,
     sources: Sources,
     files: Files,
-    /// The epoch of the leader that receives this agent's configuration reports.
-    report_epoch: Option<Epoch>,
+    /// The epoch of the leader that receives this agent's configuration reports, and whether this agent has its data.
+    report_epoch: Option<(Epoch, bool)>,
     publisher: Publisher,
     callers: Callers,
     /// Reply channels for pending calls from runs.
@@ -307,7 +307,7 @@ impl EventLoop {
         let view = self.peer.views.borrow_and_update().clone();
         let changed_members = is_leader.then(|| members::members(&view)).filter(|members| *members != self.members);
         let is_voter = view.members.iter().any(|member| member.voter && member.id == self.local_id);
-        let report_epoch = view.leader.as_ref().filter(|_| is_voter).map(|_| view.epoch);
+        let report_epoch = view.leader.as_ref().filter(|_| is_voter).map(|_| (view.epoch, view.has_current_data()));
         if std::mem::replace(&mut self.report_epoch, report_epoch) != report_epoch {
             self.files.check(&self.coordinator, true);
         }
@@ -388,12 +388,14 @@ impl EventLoop {
             }
             Message::Reload(reply) => self.begin_reload(Some(reply)),
             Message::ConfigDifferences(agent, mut differences) => {
-                // A record may remain after its task is removed from every agent's configuration.
                 let task_registry = self.coordinator.registry();
-                differences.retain(|task, diff| {
-                    *diff != DefinitionDiff::MissingHere
-                        || task_registry.has(task)
-                        || task_registry.local_config().spec(task).is_some()
+                let is_in_files = |task: &str| task_registry.local_config().spec(task).is_some();
+                differences.retain(|task, diff| match diff {
+                    // A record may remain after its task is removed from every agent's configuration.
+                    DefinitionDiff::MissingHere => task_registry.has(task) || is_in_files(task),
+                    // The task's first record may not have reached the follower yet.
+                    DefinitionDiff::OnlyHere => !(task_registry.has(task) && is_in_files(task)),
+                    DefinitionDiff::Changed => true,
                 });
                 if self.coordinator.leadership().lease().is_some()
                     && self.publisher.record_differences(agent, differences)

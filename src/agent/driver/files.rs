@@ -245,6 +245,7 @@ impl Files {
         reply: ReloadReply,
         report: ReloadReport,
     ) {
+        let has_current_data = self.transport.views.borrow().has_current_data();
         let stored = match self.reader.tasks().await {
             Ok(stored) => stored,
             Err(error) => {
@@ -269,7 +270,9 @@ impl Files {
         definition_diffs
             .retain(|task, _| !reload_diff.revisions.contains_key(task) && !reload_diff.removed.contains(task));
         send_reply(reply, Ok(ReloadReport { reload_diff, definition_diffs: definition_diffs.clone(), ..report }));
-        self.send_differences(&definition_diffs).await;
+        if has_current_data {
+            self.send_differences(&definition_diffs).await;
+        }
     }
 
     /// Reports which tasks this agent defines differently, using the request that every release supports.

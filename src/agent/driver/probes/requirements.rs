@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
-use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
@@ -92,8 +91,7 @@ impl RequirementsTracker {
         findings_tx: watch::Sender<DependencyChecks>,
     ) {
         let (mut last_inputs, mut has_caught_up) = (None, false);
-        let is_caught_up =
-            |view: &Arc<View>| view.leader.is_some() && view.caught_up || view.mode == LeadershipMode::Alive;
+        let is_caught_up = |view: &Arc<View>| view.has_current_data();
         loop {
             tokio::select! {
                 changed = task_registry_rx.changed() => if changed.is_err() { return },
