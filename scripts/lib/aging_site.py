@@ -7,7 +7,7 @@ import signal
 import zipfile
 from pathlib import Path
 
-from .harness import Agent, Api, free_address, hcl, membership, until
+from .harness import Agent, Api, CheckError, free_address, hcl, membership, until
 from .isolated import start
 
 COMMAND_TASKS = 50
@@ -96,9 +96,9 @@ class Site:
         until("it is elected again", lambda: self.others[0].get("/status/cluster")["leader"] == self.veteran.name, 0.5)
         self.settle()
 
-    def provider_copies(self) -> int:
-        names = (name for _, _, files in os.walk(self.veteran.home / "sync-tasks") for name in files)
-        return sum(name.startswith("terraform-provider-") for name in names)
+    def provider_copies(self) -> list[str]:
+        paths = (Path(dir_, name) for dir_, _, names in os.walk(self.veteran.home / "sync-tasks") for name in names)
+        return [str(path) for path in paths if path.name.startswith("terraform-provider-")]
 
     def age(self, number: int) -> None:
         """Does one round of everything."""
@@ -113,4 +113,8 @@ class Site:
         self.veteran.cli("task delete", "-auto-approve", f"preview-{number}")
         self.fail_over()
         self.change_instances(5)
-        until("unused providers are removed", lambda: self.provider_copies() <= PINNED_RELEASES, 0.5)
+        try:
+            until("unused providers are removed", lambda: len(self.provider_copies()) <= PINNED_RELEASES, 0.5)
+        except CheckError:
+            print("the remaining providers:", *self.provider_copies(), sep="\n")
+            raise
