@@ -8,6 +8,7 @@ use serde_json::json;
 use test_support::{Consul, free_port, until, wait_for};
 
 use crate::harness::{CtsSandbox, task};
+use crate::retention::succeeds;
 
 /// The state key of CTS and single agents.
 pub(crate) const KEY: &str = "consul-terraform-sync/terraform-env:edge";
@@ -171,6 +172,36 @@ fn a_new_backend_path_migrates_state_and_a_server_without_the_state_holds_the_ta
     let address = format!("-http-addr=http://127.0.0.1:{}", sandbox.port);
     assert!(sandbox.command(&["state", "dismiss", &address, "edge"]).status().unwrap().success());
     until("the task begins again without a state", || made(&sandbox) == 2);
+}
+
+/// The last run has the directory of an agent that missed the backend change.
+#[test]
+fn a_task_that_was_destroyed_and_deleted_starts_again_without_the_state_in_its_first_backend() {
+    let consul = Consul::start();
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (config, first_directory) = (cluster(""), sandbox.path().join("first"));
+    fs::write(sandbox.path().join("task.hcl"), task("edge", "counted", SERVICES)).unwrap();
+    let deploy = "task deploy -auto-approve -task-file=task.hcl";
+    sandbox.driver = in_consul("old", "");
+    let agent = sandbox.ready(&config);
+    succeeds(&sandbox, deploy);
+    assert!(agent.interrupt().success());
+    fs::rename(directory(&sandbox), &first_directory).unwrap();
+
+    sandbox.driver = in_consul("new", "");
+    sandbox.configure(&config);
+    let agent = sandbox.spawn();
+    agent.wait_up(1);
+    succeeds(&sandbox, "task run -wait edge");
+    assert_eq!(made(&sandbox), 1);
+    succeeds(&sandbox, "task destroy -auto-approve -delete edge");
+    assert!(agent.interrupt().success());
+
+    replace(&directory(&sandbox), &first_directory);
+    let _agent = sandbox.ready(&config);
+    succeeds(&sandbox, deploy);
+    assert_eq!(made(&sandbox), 2);
 }
 
 /// Each run has a new directory, as on another agent, and writes a new version.
