@@ -57,9 +57,10 @@ impl StepOutput<'_> {
             || message.contains(&format!("action does not exist after expansion: {address}"))
     }
 
-    /// Whether `init` is required. Every message about missing or outdated initialization mentions the command.
+    /// Whether `init` is required. Every message about missing or outdated initialization mentions the command, except
+    /// that `TF_IN_AUTOMATION` removes it from the one about providers.
     pub(super) fn needs_init(&self) -> bool {
         let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        ["terraform init", "tofu init"].iter().any(|command| message.contains(command))
+        ["terraform init", "tofu init", "Required plugins are not installed"].iter().any(|it| message.contains(it))
     }
 }
