@@ -1,7 +1,8 @@
 //! What an agent keeps of providers, trace logs and state versions, and what it removes.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use serde_json::json;
@@ -29,6 +30,14 @@ fn deploy(sandbox: &CtsSandbox, keys: &str) -> String {
     succeeds(sandbox, "task deploy -auto-approve -task-file=task.hcl")
 }
 
+/// Writes the module `it`. Returns the mirror for its provider, and the parent of the task directories.
+fn null_provider(sandbox: &mut CtsSandbox) -> (PathBuf, PathBuf) {
+    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
+    install_from(sandbox, &mirror, "");
+    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    (mirror, tasks)
+}
+
 /// Returns the version of each provider binary below a directory, without following symlinks.
 fn copies(dir: &Path) -> Vec<String> {
     let mut versions = Vec::new();
@@ -46,9 +55,7 @@ fn copies(dir: &Path) -> Vec<String> {
 fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision() {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
-    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
-    install_from(&mut sandbox, &mirror, "");
-    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    let (mirror, tasks) = null_provider(&mut sandbox);
     let _agent = sandbox.serve(&cluster("id = \"a1\"\n"));
     let is_stored =
         |version: &str| copies(&tasks.join(".standby-a1/.quorate-providers/agent")).contains(&version.into());
@@ -67,15 +74,15 @@ fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision
         deploy(&sandbox, &format!("description = \"{edit}\""));
     }
     until("no revision needs the second release", || copies(&tasks) == ["3.1.0"]);
+    let links = tasks.join(".standby-a1/edge/.terraform/providers/registry.terraform.io/hashicorp/null");
+    until("the standby directory has one symlink", || fs::read_dir(&links).unwrap().count() == 1);
 }
 
 #[test]
 fn a_provider_is_stored_once_without_another_run_and_a_waiting_plan_still_applies() {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
-    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
-    install_from(&mut sandbox, &mirror, "");
-    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    let (mirror, tasks) = null_provider(&mut sandbox);
     add_packed_release(&mirror, "3.1.0");
     let agent = sandbox.serve(&cluster(&task("edge", "it", &format!("approval = \"always\"\n{SERVICES}"))));
     let plan =
@@ -89,12 +96,45 @@ fn a_provider_is_stored_once_without_another_run_and_a_waiting_plan_still_applie
 }
 
 #[test]
+fn a_run_installs_a_provider_again_if_the_store_was_removed() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = null_provider(&mut sandbox);
+    add_packed_release(&mirror, "3.1.0");
+    let config = cluster(&format!("id = \"a1\"\n{}", task("edge", "it", SERVICES)));
+    let agent = sandbox.ready(&config);
+    until("the task uses the store", || copies(&tasks.join("edge")).is_empty());
+    assert!(agent.interrupt().success());
+    fs::remove_dir_all(tasks.join(".standby-a1")).unwrap();
+    let _agent = sandbox.serve(&format!("{config}\ndriver \"terraform\" {{ prepare_ahead = false }}"));
+    succeeds(&sandbox, "task run -wait edge");
+    assert_eq!(copies(&tasks), ["3.1.0"]);
+}
+
+#[test]
+fn a_user_that_cannot_reach_the_store_keeps_its_own_provider() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = null_provider(&mut sandbox);
+    add_packed_release(&mirror, "3.1.0");
+    let private = sandbox.path().join("private");
+    fs::DirBuilder::new().mode(0o700).create(&private).unwrap();
+    let keys = format!("run_as = \"nobody\"\nworking_dir = {}\n{SERVICES}", json!(tasks));
+    let config = format!("working_dir = {}\n{}", json!(private.join("work")), task("edge", "it", &keys));
+    let _agent = sandbox.ready(&cluster(&config));
+    until("the store has the provider", || copies(&private) == ["3.1.0"]);
+    let leftover = tasks.join(".terraform/providers/registry.terraform.io/hashicorp/null/3.0.0");
+    fs::create_dir(&leftover).unwrap();
+    until("the directory is pruned", || !leftover.exists());
+    assert_eq!(copies(&tasks), ["3.1.0"]);
+    succeeds(&sandbox, "task run -wait edge");
+}
+
+#[test]
 fn a_single_agent_removes_the_providers_of_a_destroyed_task() {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
-    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
-    install_from(&mut sandbox, &mirror, "");
-    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    let (mirror, tasks) = null_provider(&mut sandbox);
     add_packed_release(&mirror, "3.1.0");
     let leftover = sandbox.of("edge", ".terraform/providers/registry.terraform.io/hashicorp/null/3.0.0/linux_amd64");
     fs::create_dir_all(&leftover).unwrap();

@@ -1,7 +1,7 @@
 //! Removes the provider releases that nothing on this agent needs any longer.
 //!
-//! - A task directory keeps the releases in its lock file, which its processes and its saved plan use. If the
-//!   provider store has the same files, the directory keeps only a symlink.
+//! - A task directory keeps the releases in its lock file, which its processes and its saved plan use. Once
+//!   the task is prepared, they are symlinks to the provider store ([`duplicates`]).
 //! - A release that a stored revision pins keeps one copy for a rollback: in the provider store if it is there, and
 //!   otherwise in the task directory.
 //! - A deleted task keeps its providers, because an operator may destroy its resources by hand. Once they are destroyed
@@ -37,6 +37,7 @@ use self::duplicates::Deduplicator;
 pub(super) use self::recent_runs::RecentRuns;
 use super::Runner;
 use super::run_user::RunUser;
+use super::standby::PreparedRevision;
 
 /// The interval between passes. It grows with the number of tasks.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -48,8 +49,8 @@ struct Usage {
     /// The task directories.
     dirs: BTreeSet<PathBuf>,
     cli: TerraformCli,
-    /// The provider store of the tasks' user, or `None` if it does not keep their releases.
-    store: Option<ProviderStore>,
+    /// The prepared revisions whose providers the next runs will use.
+    prepared: Vec<Arc<PreparedRevision>>,
     /// The pinned releases that the provider store does not have.
     retained: Releases,
     is_abandoned: bool,
@@ -151,7 +152,7 @@ impl Pass {
             if !usage.is_abandoned || !unneeded.is_empty() {
                 usages.entry(data_dir.clone()).or_insert_with(|| Usage {
                     is_abandoned: true,
-                    store: None,
+                    prepared: Vec::new(),
                     ..usage.clone()
                 });
             }
@@ -218,6 +219,9 @@ fn read_usages(runner: &Runner, tasks: &Tasks) -> (BTreeMap<PathBuf, Usage>, Rel
     for (name, task) in registry.stored_tasks() {
         let modules = task.revisions.iter().filter_map(|revision| revision.module.as_ref());
         let pinned = modules.flat_map(|module| releases::pinned(&module.providers)).collect_set();
+        let current = task.current().and_then(|revision| revision.module.as_ref());
+        let prepared = runner.terraform.revisions.prepared.get(name);
+        let prepared = prepared.filter(|it| current.is_some_and(|module| module.providers == it.revision.providers));
         // A rollback may return to an earlier directory, and a rejected revision does not replace the current one.
         let revisions = task.revisions.iter().filter(|revision| revision.spec.module().is_some());
         let by_location = revisions.map(|it| ((&it.spec.working_dir, it.rejection.is_some()), it)).collect_map();
@@ -231,7 +235,7 @@ fn read_usages(runner: &Runner, tasks: &Tasks) -> (BTreeMap<PathBuf, Usage>, Rel
                 usage.is_abandoned = false;
                 usage.retained.extend(pinned.iter().filter(|release| !store.has(release)).cloned());
                 needed.extend(&pinned | &releases::locked(&dir).unwrap_or_default());
-                usage.store.get_or_insert(store);
+                usage.prepared.extend(prepared.clone());
             }
             usage.dirs.insert(dir);
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -102,25 +102,6 @@ impl ProviderStore {
         Ok(Some((package, destination)))
     }
 
-    /// Returns the releases in a task's lock file that both the task directory and the store have a copy of.
-    pub fn duplicates(&self, dir: &Path, cli: &TerraformCli) -> Releases {
-        let mut duplicates = releases::locked(dir).unwrap_or_default();
-        duplicates.retain(|release| InstalledCopy::open(dir, cli, release).is_ok() && self.has(release));
-        duplicates
-    }
-
-    /// Replaces one of the [`Self::duplicates`] with a symlink. Fails if the store has different files for the release.
-    pub fn deduplicate(&self, dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<()> {
-        let InstalledCopy { parent, platform, tree } = InstalledCopy::open(dir, cli, release)?;
-        let files = Files::read_installed(&tree)?;
-        let stored = children(&self.dir)
-            .map(|mirror| mirror.join(release).join(&platform))
-            .find(|stored| has_files(stored, &files))
-            .ok_or_else(|| io::Error::other("the stored copy has different files"))?;
-        tree::remove(&parent, &platform)?;
-        Ok(rustix::fs::symlinkat(stored, parent, platform)?)
-    }
-
     /// Returns the mirrors of all users under `base` that hold none of the `needed` releases.
     pub fn unneeded_mirrors(base: &Path, needed: &Releases) -> Vec<PathBuf> {
         // A directory with an extension is a copy in progress.
@@ -178,6 +159,23 @@ impl Providers {
         Ok(())
     }
 
+    /// Returns the providers that a task directory has its own copy of, as `<address>/<version>/<platform>`.
+    pub fn duplicates(&self, dir: &Path, cli: &TerraformCli) -> Vec<String> {
+        self.mirrors.keys().filter(|package| open_copy(dir, cli, package).is_ok()).cloned().collect()
+    }
+
+    /// Replaces one of the [`Self::duplicates`] with a symlink. Unlike [`Self::link`], this keeps the lock file and a
+    /// saved plan valid, so it fails if the files differ.
+    pub fn deduplicate(&self, dir: &Path, cli: &TerraformCli, package: &str) -> io::Result<()> {
+        let stored = self.mirrors.get(package).ok_or(io::ErrorKind::NotFound)?.join(package);
+        if !has_files(&stored, &Files::read_installed(&open_copy(dir, cli, package)?)?) {
+            return Err(io::Error::other("the stored copy has different files"));
+        }
+        let (parent, name) = tree::open_parent(releases::open(dir, cli)?.as_fd(), package.as_bytes())?;
+        tree::remove(&parent, &name.to_string_lossy())?;
+        Ok(rustix::fs::symlinkat(stored, parent, name)?)
+    }
+
     /// Removes a task's symlinks to the store. Call before an `init` that may download, which would write through them.
     pub fn unlink(dir: &Path, cli: &TerraformCli) -> io::Result<()> {
         // Without a data directory there are no symlinks.
@@ -191,22 +189,10 @@ impl Providers {
     }
 }
 
-/// A task directory's own copy of a provider.
-struct InstalledCopy {
-    parent: OwnedFd,
-    platform: String,
-    tree: Tree,
-}
-
-impl InstalledCopy {
-    /// Fails if the release is missing, or is a symlink to the store, a plugin cache or a mirror.
-    fn open(dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<Self> {
-        let providers = releases::open(dir, cli)?;
-        let package = with_platform(providers.path(), release).ok_or(io::ErrorKind::NotFound)?;
-        let (parent, platform) = tree::open_parent(providers.as_fd(), package.as_bytes())?;
-        let platform = platform.to_string_lossy().into_owned();
-        Ok(Self { tree: Tree::open_installed(&parent, &platform)?, parent, platform })
-    }
+/// Opens a task directory's own copy of a provider. Fails if it is a symlink to the store, a plugin cache or a mirror.
+fn open_copy(dir: &Path, cli: &TerraformCli, package: &str) -> io::Result<Tree> {
+    let (parent, name) = tree::open_parent(releases::open(dir, cli)?.as_fd(), package.as_bytes())?;
+    Tree::open_installed(parent, &name.to_string_lossy())
 }
 
 /// Returns the path under `providers` of each symlink into a store.
@@ -280,7 +266,6 @@ pub fn remove_all(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const RELEASE: &str = "example.com/acme/fw/1.0.0";
     const PACKAGE: &str = ".terraform/providers/example.com/acme/fw/1.0.0/linux_amd64";
 
     fn install(dir: &Path, binary: &str) -> PathBuf {
@@ -295,17 +280,15 @@ mod tests {
     #[test]
     fn only_an_identical_copy_is_replaced_with_a_symlink() {
         let (base, cli) = (tempfile::tempdir().unwrap(), TerraformCli::default());
-        let store = ProviderStore::new(base.path(), None);
         let [same, rebuilt, cached] = ["same", "rebuilt", "cached"].map(|name| base.path().join(name));
         let binaries = [install(&same, "one"), install(&rebuilt, "two"), install(&cached, "one")];
         fs::rename(cached.join(PACKAGE), base.path().join("cache")).unwrap();
         std::os::unix::fs::symlink(base.path().join("cache"), cached.join(PACKAGE)).unwrap();
-        let duplicates = || [&same, &rebuilt, &cached].map(|dir| store.duplicates(dir, &cli).len());
-        assert_eq!(duplicates(), [0, 0, 0]);
-
-        store.find(&same, &same).unwrap();
+        let providers = ProviderStore::new(base.path(), None).find(&same, &same).unwrap();
+        let duplicates = || [&same, &rebuilt, &cached].map(|dir| providers.duplicates(dir, &cli).len());
         assert_eq!(duplicates(), [1, 1, 0]);
-        let replaced = [&same, &rebuilt, &cached].map(|dir| store.deduplicate(dir, &cli, RELEASE).is_ok());
+        let package = &providers.duplicates(&same, &cli)[0];
+        let replaced = [&same, &rebuilt, &cached].map(|dir| providers.deduplicate(dir, &cli, package).is_ok());
         assert_eq!((replaced, duplicates()), ([true, false, false], [0, 1, 0]));
         assert_eq!(binaries.map(|file| fs::read_to_string(file).unwrap()), ["one", "two", "one"]);
     }

@@ -1,6 +1,7 @@
 //! Replaces a task directory's copy of a provider with a symlink to the provider store.
 //!
 //! The run that selects a release downloads it before the store has it, and the task may not run again for months.
+//! Only the providers of a prepared revision are linked, because its `init` proved that the task's user can read them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,18 +22,21 @@ impl Deduplicator {
     /// A directory with a run is left for a later pass.
     pub(super) async fn run(&mut self, pass: &Pass, runner: &Runner) {
         let failed_before = std::mem::take(&mut self.failed);
-        for (usage, _) in pass.data_dirs.values() {
-            let Some((store, dir)) = usage.store.as_ref().zip(usage.dirs.first()) else { continue };
-            let owned = || (store.clone(), dir.clone(), usage.cli.clone());
-            let (store, path, cli) = owned();
-            for release in runtime::spawn_blocking(move || store.duplicates(&path, &cli)).await.unwrap_or_default() {
-                let copy = (dir.clone(), release.clone());
+        let usages = pass.data_dirs.values().map(|(usage, _)| usage);
+        let tasks: Vec<_> = usages.flat_map(|usage| usage.prepared.iter().map(move |it| (usage, it))).collect();
+        for (usage, prepared) in tasks {
+            let Some(dir) = usage.dirs.first() else { continue };
+            let owned = || (prepared.clone(), dir.clone(), usage.cli.clone());
+            let (revision, path, cli) = owned();
+            let duplicates = runtime::spawn_blocking(move || revision.providers.duplicates(&path, &cli));
+            for package in duplicates.await.unwrap_or_default() {
+                let copy = (dir.clone(), package.clone());
                 if failed_before.contains(&copy) {
                     self.failed.insert(copy);
                 } else if let Some(_locks) = usage.lock(runner).await {
-                    let (store, path, cli) = owned();
-                    let result = runtime::spawn_blocking(move || store.deduplicate(&path, &cli, &release)).await;
-                    if let Ok(Err(error)) = result {
+                    let (revision, path, cli) = owned();
+                    let replace = move || revision.providers.deduplicate(&path, &cli, &package);
+                    if let Ok(Err(error)) = runtime::spawn_blocking(replace).await {
                         debug!(path = %dir.display(), %error, "failed to replace a duplicate provider with a symlink");
                         self.failed.insert(copy);
                     }

@@ -11,7 +11,7 @@ use quorate_core::revision::ModuleSnapshot;
 use quorate_terraform::binary::BinaryError;
 use quorate_terraform::directory::{Directory, DirectoryError};
 use quorate_terraform::revision::{
-    InstallError, Installation, MovedModule, ProviderStore, Providers, TerraformCli, remove_all,
+    InstallError, Installation, MovedModule, ProviderStore, Providers, TerraformCli, releases, remove_all,
 };
 use quorate_terraform::workspace::{self, WorkspaceError};
 use quorate_terraform::{Binary, SelectedBackend};
@@ -139,7 +139,11 @@ impl<'a> Preparation<'a> {
             self.with_installation(binary, move |it, _| Ok(store.import(it.dir, DOWNLOADS_DIR)?)).await?
         };
         let finish = move |installation: &Installation<'_>, revision: &ModuleSnapshot| {
-            providers.link(installation.dir, installation.cli)?;
+            let Installation { dir, cli, .. } = *installation;
+            providers.link(dir, cli)?;
+            for outdated in releases::installed(dir, cli).difference(&releases::locked(dir)?) {
+                releases::remove(dir, cli, outdated)?;
+            }
             remove_all(&installation.dir.join(DOWNLOADS_DIR))?;
             installation.verify(revision).and_then(|()| installation.record_installed(revision))?;
             Ok(providers)
