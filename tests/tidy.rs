@@ -256,6 +256,15 @@ fn has_string_error(signature: &str) -> bool {
     false
 }
 
+/// `scripts/test` has no pass for doctests, so nothing would compile an example in Rust.
+#[test]
+fn doc_comments_have_no_doctests() {
+    let is_fence = |text: &str| ["/// ```", "//! ```"].iter().any(|fence| text.trim_start().starts_with(fence));
+    let fences = ["src", "proto/src"].into_iter().flat_map(lines_of).filter(|(_, _, text)| is_fence(text));
+    let wrong: Vec<_> = fences.step_by(2).filter(|(_, _, opening)| !opening.ends_with("```text")).collect();
+    assert!(wrong.is_empty(), "mark these blocks as `text`, or make them unit tests: {wrong:#?}");
+}
+
 #[test]
 fn only_the_codec_uses_bincode() {
     let allowed =
