@@ -69,6 +69,7 @@ use quorate_core::rules::{Rule, Rules};
 use self::scenario::Scenario;
 use self::world::run;
 use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::recorded::{find_seed, find_violation};
 use crate::seeds::run_seeds;
 
 #[test]
@@ -177,14 +178,12 @@ fn agent_regression_seeds_pass() {
     }
 }
 
-/// This case is too rare to expect in every seed range. To save time, the search starts at a seed known to reproduce
-/// it.
+/// This case is too rare to expect in every seed range.
 #[test]
 fn some_seed_covers_a_deployment_whose_plan_differs_from_its_preview() {
-    assert!(
-        (82..6_082)
-            .any(|seed| run(&Scenario::REVISIONS, Rules::default(), seed, false).stats.get("plans not as shown") > 0)
-    );
+    let differs =
+        |seed: &u64| run(&Scenario::REVISIONS, Rules::default(), *seed, false).stats.get("plans not as shown") > 0;
+    assert!(find_seed("agent-revisions plans not as shown", 6_000, |mut seeds| seeds.find(differs)).is_some());
 }
 
 #[test]
@@ -192,18 +191,6 @@ fn the_agent_simulation_is_deterministic_per_seed() {
     let stats = |seed| run(&Scenario::MIXED, Rules::default(), seed, false).stats.to_string();
     assert_eq!(stats(5), stats(5));
     assert_ne!(stats(5), stats(6));
-}
-
-/// Returns the first seed to search for a violation. For a rare case, this is a seed known to reproduce it, which only
-/// saves time.
-fn first_seed_without(rule: Rule, scenario: &Scenario) -> u64 {
-    match rule {
-        Rule::LateSuccess if scenario.name == Scenario::ONE_FAULT_SINGLE.name => 2_141,
-        Rule::StaleRunIsRepaired if scenario.name == Scenario::BLIPS_DELEGATED.name => 234,
-        Rule::OneDeploymentWins => 112,
-        Rule::DeploymentAppliesPlan => 43,
-        _ => 1,
-    }
 }
 
 #[test]
@@ -268,10 +255,7 @@ fn removing_any_agent_rule_breaks_an_invariant() {
         mutations.into_iter().filter(|it| requested_scenario().is_none_or(|name| name == it.1.name))
     {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
-        let from = first_seed_without(rule, scenario);
-        let band =
-            run_seeds(scenario.name, from..from + 6_000, run_without, |found| invariants.contains(&found.invariant));
-        let Some(found) = band.failures.iter().find(|found| invariants.contains(&found.violation.invariant)) else {
+        let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), invariants, 6_000, run_without) else {
             undetected.push(rule);
             continue;
         };
@@ -284,21 +268,23 @@ fn removing_any_agent_rule_breaks_an_invariant() {
 
 #[test]
 fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
-    let (site, all) = (Scenario::DEVICES, Rules::default());
-    for (scenario, rules, invariant) in [
-        (site, Rules::without(Rule::AdditionsForward), "order"),
-        (site, Rules::without(Rule::RemovalsBackward), "order"),
-        (site, Rules::without(Rule::ProgressOutlivesLeader), "order"),
-        (site, Rules::without(Rule::TargetOutlivesLeader), "interval"),
-        (Scenario::DEVICES_DELEGATED, Rules::without(Rule::TargetOutlivesLeader), "target"),
-        (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, all, "window"),
-        (Scenario { mutate_task: |task| task.inputs.clear(), ..site }, all, "outputs"),
-        (Scenario { mutate_task: devices::hide_instances_from_dns, ..site }, all, "wait"),
+    let site = Scenario::DEVICES;
+    for (scenario, rule, invariant) in [
+        (site, Some(Rule::AdditionsForward), "order"),
+        (site, Some(Rule::RemovalsBackward), "order"),
+        (site, Some(Rule::ProgressOutlivesLeader), "order"),
+        (site, Some(Rule::TargetOutlivesLeader), "interval"),
+        (Scenario::DEVICES_DELEGATED, Some(Rule::TargetOutlivesLeader), "target"),
+        (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, None, "window"),
+        (Scenario { mutate_task: |task| task.inputs.clear(), ..site }, None, "outputs"),
+        (Scenario { mutate_task: devices::hide_instances_from_dns, ..site }, None, "wait"),
     ] {
-        let run = |seed| run(&scenario, rules, seed, false);
-        let band = run_seeds(scenario.name, 1..300, run, |found| found.invariant == invariant);
-        println!("{invariant}, {rules:?}: {band}");
-        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
+        let run = |seed| run(&scenario, rule.map(Rules::without).unwrap_or_default(), seed, false);
+        let defect = rule.map_or_else(|| invariant.to_owned(), |rule| format!("{rule:?}"));
+        assert!(
+            find_violation(scenario.name, &defect, &[invariant], 300, run).is_some(),
+            "{defect}: {invariant} holds"
+        );
     }
 }
 
@@ -308,8 +294,7 @@ fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
     for (defect, invariant) in [(Defect::NothingIsPublished, "tolerance"), (Defect::NobodyIsRetired, "healthy")] {
         let scenario = Scenario { defect: Some(defect), ..Scenario::HEALTH };
         let run = |seed| run(&scenario, Rules::default(), seed, false);
-        let band = run_seeds(scenario.name, 1..1_000, run, |found| found.invariant == invariant);
-        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
+        assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
     }
 }
 
@@ -320,9 +305,7 @@ fn removing_guards_or_drift_checks_breaks_their_invariants() {
     let unchecked = Scenario { mutate_task: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
     for (scenario, invariant) in [(unguarded, "guard"), (unchecked, "drift")] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
-        let band = run_seeds(scenario.name, 1..200, run, |found| found.invariant == invariant);
-        println!("{invariant}: {band}");
-        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
+        assert!(find_violation(scenario.name, invariant, &[invariant], 200, run).is_some(), "{invariant} holds");
     }
 }
 

@@ -14,6 +14,7 @@ mod history;
 mod leadership;
 mod many_keys;
 mod net;
+mod recorded;
 mod seeds;
 
 #[global_allocator]

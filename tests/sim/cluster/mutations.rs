@@ -4,7 +4,7 @@ use quorate_core::cluster::leadership::{Rule, Rules};
 
 use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario};
-use crate::seeds::run_seeds;
+use crate::recorded::find_violation;
 
 /// The number of seeds to try for each rule.
 const SEEDS: u64 = 3_000;
@@ -13,9 +13,6 @@ struct Mutation {
     rule: Rule,
     scenario: Scenario,
     breaks: &'static [&'static str],
-    /// The first seed to try. For a rare failure, this is a seed known to reproduce it, which saves time until the core
-    /// changes.
-    from: u64,
 }
 
 const RESTARTS: &[(Fault, u32)] = &[
@@ -65,15 +62,15 @@ fn unwritten() -> Scenario {
 }
 
 fn all() -> Vec<Mutation> {
-    let mutation = |rule, scenario, breaks| Mutation { rule, scenario, breaks, from: 1 };
+    let mutation = |rule, scenario, breaks| Mutation { rule, scenario, breaks };
     vec![
         mutation(Rule::PromiseIsDurable, restarts(), &["I2", "I1"]),
         mutation(Rule::WriteIsDurable, restarts(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::RejectStaleEpoch, splits(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::MergeOverQuorum, splits(), &["I4", "I5", "I8", "linearizable"]),
-        Mutation { from: 449, ..mutation(Rule::WriteBack, unwritten(), &["I4", "I5", "I8", "linearizable"]) },
+        mutation(Rule::WriteBack, unwritten(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::Majority, splits(), &["I1", "I3", "I4", "I6", "I7"]),
-        Mutation { from: 779, ..mutation(Rule::QuietPeriod, restarts(), &["I6"]) },
+        mutation(Rule::QuietPeriod, restarts(), &["I6"]),
         mutation(Rule::LeaseFromSendTime, splits(), &["I6"]),
     ]
 }
@@ -86,11 +83,10 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 #[test]
 fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
-    for Mutation { rule, scenario, breaks, from } in all() {
+    for Mutation { rule, scenario, breaks } in all() {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
-        let band = run_seeds(scenario.name, from..from + SEEDS, run_without, |v| breaks.contains(&v.invariant));
-        let Some(found) = band.failures.iter().find(|f| breaks.contains(&f.violation.invariant)) else {
-            println!("without {rule:?}: nothing in {} runs of {}", band.runs, scenario.name);
+        let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), breaks, SEEDS, run_without) else {
+            println!("without {rule:?}: nothing in {SEEDS} runs of {}", scenario.name);
             unnoticed.push(rule);
             continue;
         };

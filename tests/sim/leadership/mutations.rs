@@ -10,7 +10,8 @@ use quorate_core::cluster::leadership::{Rule, Rules};
 
 use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario, ViewAccuracy};
-use crate::seeds::{Failure, run_seeds};
+use crate::recorded::find_violation;
+use crate::seeds::Failure;
 
 /// A disabled rule, its scenario, and the invariants that may be violated.
 struct Mutation {
@@ -206,16 +207,15 @@ fn removing_any_rule_breaks_an_invariant() {
         all().into_iter().filter(|mutation| requested.as_ref().is_none_or(|name| name == mutation.scenario.name));
     for Mutation { rule, scenario, invariants, max_seeds } in chosen {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
-        let band = run_seeds(scenario.name, 1..max_seeds + 1, run_without, |v| invariants.contains(&v.invariant));
-        let found: Option<&Failure> = band.failures.iter().find(|f| invariants.contains(&f.violation.invariant));
+        let found = find_violation(scenario.name, &format!("{rule:?}"), invariants, max_seeds, run_without);
         let Some(Failure { seed, violation, .. }) = found else {
-            println!("without {rule:?}: nothing in {} runs of {}", band.runs, scenario.name);
+            println!("without {rule:?}: nothing in {max_seeds} runs of {}", scenario.name);
             unnoticed.push(rule);
             continue;
         };
         println!("without {rule:?}: {violation} (seed {seed} of {})", scenario.name);
         // The same seed passes with the rule enabled, so the missing rule caused the failure.
-        let kept = run(&scenario, Rules::default(), *seed, false);
+        let kept = run(&scenario, Rules::default(), seed, false);
         assert_eq!(kept.result, Ok(()), "{} {seed} fails with all rules", scenario.name);
     }
     assert!(
