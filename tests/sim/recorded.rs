@@ -12,7 +12,7 @@ use crate::leadership::facts::Violation;
 use crate::seeds::{Failure, Outcome, run_seeds};
 
 /// Each line has a seed and the name of its search. It is read at run time, so that recording needs no new build.
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/sim/recorded-seeds.txt");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/recorded-seeds.txt");
 
 /// Finds a seed up to `max_seed` that violates one of `invariants`. `defect` names what `run` has disabled or injected,
 /// and is unique within the scenario.

@@ -10,7 +10,7 @@ const RULES: &str = "plan.rego";
 const TESTS: &str = "plan_test.rego";
 
 fn text(file: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policy").join(file)).unwrap()
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/policy").join(file)).unwrap()
 }
 
 fn engine(files: &[&str]) -> Engine {
