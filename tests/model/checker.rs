@@ -51,18 +51,25 @@ mod world;
 
 use std::time::Duration;
 
-use runner::{Bounds, explore_all};
+use runner::{Bounds, explore_all, explore_briefly, explore_with_retry};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of states generated per model in the short run. Most models are bounded by this number instead of time,
 /// so that they do the same work on every machine.
+const SHORT_STATES: usize = 40_000;
+/// The bound within which the short run looks for a model's expected states.
 const STATES: usize = 400_000;
 
 #[expect(clippy::disallowed_methods, reason = "the switches come from scripts/model")]
 fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
+}
+
+/// Whether the searches have their short form, because `scripts/model` has set no limit.
+fn is_short_run() -> bool {
+    env_var("MODEL_SECONDS").is_none() && env_var("MODEL_STATES").is_none()
 }
 
 /// Returns the number of states that a state-bounded model explores.
@@ -96,7 +103,10 @@ fn every_model_keeps_every_invariant() {
         })
         .collect();
     assert!(!chosen.is_empty(), "no model has that name");
-    let reports = explore_all(chosen, parallelism, |report| println!("{report}"));
+    let explore = |config, bounds| {
+        if is_short_run() { explore_briefly(config, bounds, SHORT_STATES) } else { explore_with_retry(config, bounds) }
+    };
+    let reports = explore_all(chosen, parallelism, explore, |report| println!("{report}"));
     let (states, unique) = reports.iter().fold((0, 0), |(s, u), report| (s + report.states, u + report.unique));
     println!("together {states} states, {unique} unique");
     let failed = reports.iter().filter(|report| !report.violations.is_empty() || !report.missing.is_empty());

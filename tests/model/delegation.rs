@@ -26,12 +26,13 @@ use world::World;
 
 /// The model's name for `scripts/model --model`.
 pub(crate) const NAME: &str = "delegation";
-/// The state limit of the short run, which searches breadth-first. `scripts/model` explores this many states per
-/// minute, as memory allows.
+/// The number of states that `scripts/model` explores breadth-first per minute, as memory allows.
 const STATES: usize = 1_000_000;
 const STATES_MAX: usize = 6_000_000;
 /// The number of random walks, which reach deeper states.
 const WALKS: u64 = 20_000;
+/// The short run divides the states and the walks by this number.
+const SHORT_RUN_DIVISOR: u8 = 10;
 /// The number of steps per walk.
 const STEPS: usize = 80;
 
@@ -92,7 +93,8 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
         return;
     }
     let minutes = crate::env_var("MODEL_SECONDS").and_then(|text| text.parse::<usize>().ok()).unwrap_or(60) / 60;
-    let states = crate::state_limit((STATES * minutes.max(1)).min(STATES_MAX));
+    let divisor = if crate::is_short_run() { SHORT_RUN_DIVISOR } else { 1 };
+    let states = crate::state_limit((STATES * minutes.max(1)).min(STATES_MAX)) / usize::from(divisor);
     let world = World { bounds: bounds(DelegationRules::default()) };
     let checker = world.checker().threads(1).target_state_count(states).finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_bfs().join();
@@ -101,7 +103,7 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
         let trace: Vec<String> = path.into_actions().iter().map(|action| format!("{action:?}")).collect();
         panic!("{property} is broken:\n{}", trace.join("\n"));
     }
-    let walks = WALKS.saturating_mul(u64::try_from(states.div_ceil(STATES)).unwrap());
+    let walks = WALKS.saturating_mul(u64::try_from(states.div_ceil(STATES)).unwrap()) / u64::from(divisor);
     let all = bounds(DelegationRules::default());
     // With fewer failures, more runs finish.
     let searches = [all, Bounds { is_fault_free: true, ..all }, Bounds { is_fault_free: true, leaders: 1, ..all }];

@@ -51,6 +51,11 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// Whether there is no need to search further for an expected state.
+    fn is_conclusive(&self) -> bool {
+        self.missing.is_empty() || self.exhausted || !self.violations.is_empty()
+    }
+
     pub(crate) fn shortest_violation(&self, invariants: &[&str]) -> Option<&(&'static str, Vec<String>)> {
         self.violations.iter().filter(|(name, _)| invariants.contains(name)).min_by_key(|(_, trace)| trace.len())
     }
@@ -92,11 +97,24 @@ impl std::fmt::Display for Report {
 /// A state machine change may move such a state beyond the limit without making it unreachable.
 pub(crate) fn explore_with_retry(config: Config, bounds: Bounds) -> Report {
     let report = explore(config.clone(), bounds, None);
-    if report.missing.is_empty() || report.exhausted || !report.violations.is_empty() {
+    if report.is_conclusive() {
         return report;
     }
     let further = Bounds { states: bounds.states.saturating_mul(RETRY_FACTOR), ..bounds };
     Report { cut_off_at: Some(report.states), ..explore(config, further, None) }
+}
+
+/// Explores a model only until it has generated `states` states and reached all expected states. Like
+/// [`explore_with_retry`], it may go beyond `bounds` to reach those.
+pub(crate) fn explore_briefly(config: Config, bounds: Bounds, states: usize) -> Report {
+    let report = explore(config.clone(), Bounds { states, ..bounds }, None);
+    if report.is_conclusive() {
+        return report;
+    }
+    let further = Bounds { states: bounds.states.saturating_mul(RETRY_FACTOR), ..bounds };
+    let all_reached = HasDiscoveries::AllOf(config.sometimes.iter().copied().collect());
+    let report = explore_until(config, further, all_reached);
+    Report { exhausted: report.exhausted && !report.missing.is_empty(), ..report }
 }
 
 /// Explores models, `parallelism` at a time, largest first. Calls `on_report` as each finishes. Returns the reports in
@@ -104,6 +122,7 @@ pub(crate) fn explore_with_retry(config: Config, bounds: Bounds) -> Report {
 pub(crate) fn explore_all(
     models: Vec<(Config, Bounds)>,
     parallelism: usize,
+    explore: impl Fn(Config, Bounds) -> Report + Sync,
     on_report: impl Fn(&Report) + Sync,
 ) -> Vec<Report> {
     let mut waiting: Vec<_> = models.into_iter().enumerate().collect();
@@ -116,7 +135,7 @@ pub(crate) fn explore_all(
         for _ in 0..parallelism {
             scope.spawn(|| {
                 while let Some((number, (config, bounds))) = next() {
-                    let report = explore_with_retry(config, bounds);
+                    let report = explore(config, bounds);
                     let mut reports = reports.lock().unwrap();
                     on_report(&report);
                     reports.insert(number, report);
@@ -129,6 +148,12 @@ pub(crate) fn explore_all(
 
 /// Explores breadth-first, so the first trace found is a shortest one (guaranteed only with one thread).
 pub(crate) fn explore(config: Config, bounds: Bounds, stop_at: Option<&[&'static str]>) -> Report {
+    let goal =
+        stop_at.map_or(HasDiscoveries::AnyFailures, |names| HasDiscoveries::AnyOf(names.iter().copied().collect()));
+    explore_until(config, bounds, goal)
+}
+
+fn explore_until(config: Config, bounds: Bounds, goal: HasDiscoveries) -> Report {
     let (name, description, sometimes) = (config.name, config.description, config.sometimes);
     let started_at = Instant::now();
     let mut builder = World::new(config).checker().threads(bounds.threads).timeout(bounds.time);
@@ -136,11 +161,7 @@ pub(crate) fn explore(config: Config, bounds: Bounds, stop_at: Option<&[&'static
     if let Some(depth) = bounds.depth {
         builder = builder.target_max_depth(depth);
     }
-    builder = builder.finish_when(match stop_at {
-        Some(names) => HasDiscoveries::AnyOf(names.iter().copied().collect()),
-        None => HasDiscoveries::AnyFailures,
-    });
-    let checker = builder.spawn_bfs().join();
+    let checker = builder.finish_when(goal).spawn_bfs().join();
     let took = started_at.elapsed();
     let mut violations = Vec::new();
     for (property, path) in checker.discoveries().into_iter().collect::<BTreeMap<_, _>>() {
@@ -197,6 +218,14 @@ mod tests {
         let report = explore_with_retry(config, bounds(20_000));
         assert_eq!(report.missing, [TRANSFER], "{report}");
         assert!(report.cut_off_at.is_some() && report.states >= RETRY_FACTOR * 20_000, "{report}");
+    }
+
+    #[test]
+    fn a_brief_search_ends_at_the_last_expected_state_or_reports_it_as_missing() {
+        let report = explore_briefly(models::succession(), bounds(1_000_000), 1_000);
+        assert!(report.missing.is_empty() && !report.exhausted && report.states < 1_000_000, "{report}");
+        let unreachable = Config { sometimes: &[TRANSFER], ..models::lease() };
+        assert_eq!(explore_briefly(unreachable, bounds(2_000), 1_000).missing, [TRANSFER]);
     }
 
     #[test]
