@@ -1,6 +1,7 @@
 //! A few seconds of fuzzing on the stable toolchain: the checked-in corpus of each fuzz target, changed at random.
 //!
 //! The functions are those that the targets in `fuzz/` call. The randomness has a fixed seed, so a failure repeats.
+//! Only the first twentieth of the mutations is tried, unless `FUZZ_FULL` is set, as in `scripts/suites/all fuzz-fixed`.
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail this way")]
 
 use std::collections::BTreeSet;
@@ -120,7 +121,8 @@ fn run(name: &str) {
     );
 
     let mut rng = SmallRng::seed_from_u64(8_559);
-    for round in 0..*count {
+    let rounds = if std::env::var_os("FUZZ_FULL").is_some() { *count } else { count / 20 };
+    for round in 0..rounds {
         let mut bytes = corpus.choose(&mut rng).expect("a corpus").clone();
         for _ in 0..rng.random_range(1..6) {
             change(&mut bytes, &corpus, &mut rng);
