@@ -1,4 +1,4 @@
-# CI runs both tiers of scripts/test and nothing else.
+# CI runs both tiers of scripts/test and nothing else, each in its own job.
 name: ci
 on:
   push:
@@ -11,11 +11,25 @@ on:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 40
+    # Without a cache, the long tier also has to build everything.
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        tier: [first, long]
     env:
       DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
       REQUIRE_TOOLS: ${{ inputs.require-tools && '1' || '' }}
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/tools
-      - run: sudo -E env "PATH=$PATH" .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.tier }}
+          cache-on-failure: true
+      - run: sudo -E env "PATH=$PATH" scripts/test ${{ matrix.tier == 'long' && '--long' || '' }}
+      - name: Hand the files that root built to the cache
+        if: always()
+        run: |
+          sudo rm -rf target/tools
+          sudo chown -R "$USER" . ~/.cargo
