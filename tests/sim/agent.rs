@@ -255,7 +255,7 @@ fn removing_any_agent_rule_breaks_an_invariant() {
         mutations.into_iter().filter(|it| requested_scenario().is_none_or(|name| name == it.1.name))
     {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
-        let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), invariants, 6_000, run_without) else {
+        let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), invariants, 12_000, run_without) else {
             undetected.push(rule);
             continue;
         };

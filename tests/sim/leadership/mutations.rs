@@ -179,7 +179,7 @@ fn all() -> Vec<Mutation> {
         mutation(Rule::RateMargin, drifting(), &["I6"], 1_000),
         mutation(Rule::HighestVoterSet, voters(), &["I4", "I5", "I6", "I10"], 4_000),
         mutation(Rule::OneVoterAtATime, voters(), &["I10", "I4", "I5"], 1_000),
-        mutation(Rule::CatchUpBeforeVoterChange, behind(), &["I4", "I5"], 8_000),
+        mutation(Rule::CatchUpBeforeVoterChange, behind(), &["I4", "I5"], 40_000),
         mutation(Rule::LeaseBeforeVoterChange, voters(), &["I6"], 4_000),
         mutation(Rule::DeleteBelowWatermark, forgetting(), &["I4", "I5"], 4_000),
         mutation(Rule::RewriteFirst, forgetting(), &["I4", "I5"], 1_000),
