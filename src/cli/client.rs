@@ -1,7 +1,9 @@
 //! The HTTP client for the agent API. Selects the agent for each request and handles retries.
 //!
-//! A read is retried if its agent becomes unreachable. A write is retried only if it is known to have had no effect.
+//! A read is retried if its agent becomes unreachable, or has no leader while another agent has one. A write is retried
+//! only if it is known to have had no effect.
 
+mod cluster_view;
 mod connection;
 mod failover;
 pub(super) mod local;
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use quorate_api::Endpoint;
 use quorate_api::bodies::{ErrorBody, ErrorCode, Failure};
-use quorate_api::endpoints::GET_EXECUTORS;
+use quorate_api::endpoints::{GET_EXECUTORS, GET_READY};
 use quorate_base::tls::TlsProblem;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
@@ -157,9 +159,9 @@ impl Client {
         mut on_chunk: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
         // Without a timeout, because a run may print nothing for hours.
-        let (agent, mut response) = self.send_with_retries(endpoint, async |agent, request| {
-            Ok((agent, self.open(agent, request.header("accept", media_type)).await?))
-        })?;
+        let accept = |request: RequestBuilder| request.header("accept", media_type);
+        let mut response = self.send_with_retries(endpoint, &accept, async |response| self.open(response).await)?;
+        let agent = response.agent;
         loop {
             let Some(chunk) = self.while_alive(agent, max_wait, response.chunk())? else { return Ok(Ok(())) };
             if let Err(error) = on_chunk(&chunk) {
@@ -175,10 +177,10 @@ impl Client {
 
     /// Queries an endpoint that returns a body with both 200 and 503. Returns whether the status was 200, and the body.
     pub(super) fn get_with_status(&self, endpoint: Endpoint) -> Result<(bool, Value), ClientError> {
-        let (status, body) = self.send_with_retries(endpoint, async |agent, request| {
-            let response = Response::receive(agent, self.apply_timeout(request)).await?;
-            Ok((response.status, response.body().await?))
-        })?;
+        let (status, body) =
+            self.send_with_retries(endpoint, &|request| self.apply_timeout(request), async |response| {
+                Ok((response.status, response.body().await?))
+            })?;
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(self.error_response(status, &body));
         }
@@ -205,7 +207,7 @@ impl Client {
         let agent = self.choose_agent(false)?;
         let request = agent.request(endpoint).header("content-type", "application/octet-stream");
         let request = request.header("content-length", size).body(content);
-        let response = async { self.open(agent, request).await?.body().await };
+        let response = async { self.open(Response::receive(agent, request).await?).await?.body().await };
         self.parse_json(&self.while_alive(agent, LONG_FAILOVER_DELAY, response)?)
     }
 
@@ -233,26 +235,41 @@ impl Client {
         endpoint: Endpoint,
         build_request: &dyn Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Vec<u8>, ClientError> {
-        self.send_with_retries(endpoint, async |agent, request| {
-            self.open(agent, self.apply_timeout(build_request(request))).await?.body().await
+        self.send_with_retries(endpoint, &|request| self.apply_timeout(build_request(request)), async |response| {
+            self.open(response).await?.body().await
         })
     }
 
-    /// Runs `attempt` until it succeeds or a retry would be unsafe or pointless.
+    /// Sends a request until `read_response` succeeds or a retry would be unsafe or pointless.
     fn send_with_retries<'a, T>(
         &'a self,
         mut endpoint: Endpoint,
-        attempt: impl AsyncFn(&'a Connection, RequestBuilder) -> Result<T, ClientError>,
+        build_request: &dyn Fn(RequestBuilder) -> RequestBuilder,
+        read_response: impl AsyncFn(Response<'a>) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let is_read = endpoint.method() == "GET";
         let max_wait = if is_read { FAILOVER_DELAY } else { LONG_FAILOVER_DELAY };
         let mut failovers_left = self.agents.count() - 1;
+        let mut searches_left = failovers_left;
         loop {
             let agent = self.choose_agent(is_read)?;
-            let error = match self.while_alive(agent, max_wait, attempt(agent, agent.request(endpoint.clone()))) {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
+            let request = build_request(agent.request(endpoint.clone()));
+            // A long-poll index is only valid on the agent that returned it.
+            endpoint = endpoint.without("index");
+            let mut is_stale = false;
+            let outcome = self.while_alive(agent, max_wait, async {
+                let response = Response::receive(agent, request).await?;
+                is_stale = response.is_stale;
+                read_response(response).await
+            });
+            if searches_left > 0
+                && (is_read && is_stale || outcome.as_ref().is_err_and(|it| self.may_be_cut_off(agent, it, is_read)))
+                && self.runtime.block_on(self.agents.find_leader(agent))
+            {
+                searches_left -= 1;
+                continue;
+            }
+            let Err(error) = outcome else { return outcome };
             let is_between_leaders = error.has_code(ErrorCode::NoLeader)
                 || self.can_fail_over()
                     && (error.is_stopping() || is_read && error.has_code(ErrorCode::OutcomeUnknown));
@@ -280,9 +297,18 @@ impl Client {
                 }
                 _ => return Err(error),
             }
-            // A long-poll index is only valid on the agent that returned it.
-            endpoint = endpoint.without("index");
         }
+    }
+
+    /// Whether a request had no effect, and may have failed only because its agent cannot reach the leader.
+    fn may_be_cut_off(&self, agent: &Connection, error: &ClientError, is_read: bool) -> bool {
+        if error.has_code(ErrorCode::Unauthenticated) {
+            // Such an agent does not learn about new tokens. A ready agent's rejection is final, so that a wrong token
+            // does not count toward the lockout on every agent.
+            let readiness = || self.runtime.block_on(agent.status_of(GET_READY, FAILOVER_DELAY));
+            return self.token.is_some() && readiness() == Some(StatusCode::SERVICE_UNAVAILABLE);
+        }
+        error.has_code(ErrorCode::NoLeader) || is_read && error.has_code(ErrorCode::OutcomeUnknown)
     }
 
     fn agent(&self) -> &Connection {
@@ -299,8 +325,8 @@ impl Client {
         if !is_read && self.agents.has_failed_over() {
             // The unreachable agent may have been the leader, and this one may still forward to it. A leader-only read
             // waits for the failover. If the read fails, the write reports the reason.
-            drop(self.send_with_retries(GET_EXECUTORS, async |agent, request| {
-                self.send_checked(agent, self.apply_timeout(request)).await
+            drop(self.send_with_retries(GET_EXECUTORS, &|request| self.apply_timeout(request), async |response| {
+                self.check_status(response).await
             }));
         }
         Ok(self.agent())
@@ -326,22 +352,17 @@ impl Client {
         outcome
     }
 
-    /// Sends a request once and checks the status. Does not read the body of a successful response.
-    async fn send_checked<'a>(
-        &self,
-        agent: &'a Connection,
-        request: RequestBuilder,
-    ) -> Result<Response<'a>, ClientError> {
-        let response = Response::receive(agent, request).await?;
+    /// Converts an error status to an error. Does not read the body of a successful response.
+    async fn check_status<'a>(&self, response: Response<'a>) -> Result<Response<'a>, ClientError> {
         if !response.status.is_success() {
             return Err(self.error_response(response.status, &response.body().await?));
         }
         Ok(response)
     }
 
-    /// Sends a request like [`Self::send_checked`], and resets the leader wait if a leader responded.
-    async fn open<'a>(&self, agent: &'a Connection, request: RequestBuilder) -> Result<Response<'a>, ClientError> {
-        let response = self.send_checked(agent, request).await?;
+    /// Checks a response like [`Self::check_status`], and resets the leader wait if a leader responded.
+    async fn open<'a>(&self, response: Response<'a>) -> Result<Response<'a>, ClientError> {
+        let response = self.check_status(response).await?;
         if !response.is_stale {
             self.leader_wait.reset();
         }

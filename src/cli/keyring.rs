@@ -89,7 +89,9 @@ pub(super) fn run(command: KeyringCommand) -> Result<(), Failure> {
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.call(GET_KEYRING).map_err(|error| Failure::new(format!("unable to list the keys\n{error}")))?;
+    let value = client
+        .read_local_view(&GET_KEYRING)
+        .map_err(|error| Failure::new(format!("unable to list the keys\n{error}")))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }

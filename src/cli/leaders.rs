@@ -32,7 +32,8 @@ pub(super) struct LeadersArgs {
 
 pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address)?;
-    let cluster: Cluster = client.fetch(GET_CLUSTER.with("full", true))?;
+    let cluster: Cluster =
+        client.with_cluster_view(GET_CLUSTER.with("full", true), |view| client.deserialize(&view))?;
     let (mut leaders, is_persisted) =
         cluster.details.map_or_else(Default::default, |details| (details.leaderships, details.leaderships_kept));
     leaders.reverse();

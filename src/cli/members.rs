@@ -40,8 +40,17 @@ pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
 }
 
 fn fetch(client: &Client, args: &MembersArgs, index: Option<u64>) -> Result<RenderedReport, ClientError> {
-    let mut value =
-        client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some("30s"))))?;
+    // The long poll of an agent that is cut off does not return when the others elect a leader.
+    let wait = if client.can_fail_over() { "5s" } else { "30s" };
+    let endpoint = GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some(wait)));
+    client.with_cluster_view(endpoint, |value| build_report(client, args, value))
+}
+
+fn build_report(
+    client: &Client,
+    args: &MembersArgs,
+    mut value: serde_json::Value,
+) -> Result<RenderedReport, ClientError> {
     let mut cluster: Cluster = client.deserialize(&value)?;
     // Gossip does not carry build commits, so the agent queries the members.
     let full_cluster = client.fetch::<Cluster>(GET_CLUSTER.with("full", true));

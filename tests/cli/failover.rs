@@ -121,3 +121,31 @@ fn an_unusable_agent_address_list_gets_a_clear_error() {
     let out = run("status", &stopped, &[&format!("{stopped} {stopped}")]);
     assert!(code(&out) == 11 && stderr(&out).contains("separate URLs with commas"), "{out:?}");
 }
+
+fn agent_with_leader() -> FakeApi {
+    FakeApi::start(|request| if request.path == "/v1/cluster/executors" { (200, json!({})) } else { answers(request) })
+}
+
+#[test]
+fn a_report_starts_over_if_its_agent_lists_a_leader_that_it_cannot_reach() {
+    let live = agent_with_leader();
+    let first = FakeApi::start(|request| match request.path.split('?').next().unwrap() {
+        "/livez" | "/v1/cluster" => (200, super::cluster(9, "suspect")),
+        _ => (504, json!({"error": {"message": "the leader did not respond"}})),
+    });
+    for line in ["status", "members"] {
+        assert_eq!(stdout(&run(line, &first.url, &[&first.url, &live.url])), stdout(&live.run(&[line])));
+    }
+    assert_eq!(code(&run("pause -reason test", &first.url, &[&first.url, &live.url])), 11);
+    assert_eq!((changes(&first).len(), changes(&live).len()), (1, 0));
+}
+
+#[test]
+fn a_token_that_a_ready_agent_rejects_is_not_sent_to_the_others() {
+    let live = agent_with_leader();
+    let first = FakeApi::start(|request| (if request.path.starts_with("/v1/") { 401 } else { 200 }, json!({})));
+    let mut command = first.command(&["members"]);
+    command.env("QUORATE_HTTP_ADDRS", format!("{},{}", first.url, live.url));
+    let out = command.env("QUORATE_TOKEN", quorate_core::access::Secret::new([1; 32]).reveal()).output().unwrap();
+    assert!(stderr(&out).contains("401") && live.seen().is_empty(), "{out:?}");
+}

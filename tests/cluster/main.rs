@@ -20,6 +20,7 @@ mod approval;
 mod auto_reload;
 mod autopilot;
 mod cancel;
+mod cli_cut_off;
 mod cli_failover;
 mod contacts;
 mod delegation;

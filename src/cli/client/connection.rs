@@ -9,7 +9,7 @@ use quorate_api::Endpoint;
 use quorate_api::endpoints::GET_LIVE;
 use quorate_base::tls::{self, Probe, TlsProblem, format_causes};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
-use reqwest::{Method, RequestBuilder, Url};
+use reqwest::{Method, RequestBuilder, StatusCode, Url};
 
 use super::loopback::TrustedLoopback;
 use super::origin::Origin;
@@ -114,6 +114,11 @@ impl Connection {
         // Reading the body frees the connection for the next request.
         drop(Response::unframed(self, response).body().await);
         Ok(headers)
+    }
+
+    /// Returns the status of a read, or `None` if there is no response in time.
+    pub(super) async fn status_of(&self, endpoint: Endpoint, timeout: Duration) -> Option<StatusCode> {
+        Some(self.request(endpoint).timeout(timeout).send().await.ok()?.status())
     }
 
     /// Explains why a request got no response.

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use quorate_api::endpoints::GET_EXECUTORS;
+use quorate_base::clock;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
@@ -23,18 +26,22 @@ pub(super) const LONG_FAILOVER_DELAY: Duration = Duration::from_secs(8);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between probes of different agents. Probes overlap because the list may contain many dead hosts.
 const STAGGER: Duration = Duration::from_millis(20);
+/// The pause after a search that found no leader. Otherwise each request of a command would wait for the dead hosts.
+const SEARCH_PAUSE: Duration = Duration::from_secs(3);
 
 /// The agents that a command may use, in order of preference.
 #[derive(Debug)]
 pub(super) struct Agents {
     connections: Vec<Connection>,
     current: AtomicUsize,
+    /// The earliest time for the next search for a leader. Locked during a search.
+    next_search_at: Mutex<Duration>,
 }
 
 impl Agents {
     /// Creates the list, which must not be empty.
     pub(super) fn new(connections: Vec<Connection>) -> Self {
-        Self { connections, current: AtomicUsize::new(0) }
+        Self { connections, current: AtomicUsize::new(0), next_search_at: Mutex::default() }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -65,10 +72,29 @@ impl Agents {
         }
     }
 
+    /// Moves from `agent` to one that reaches a leader, and returns whether there is one. The probe is a read that only a
+    /// leader serves, because an agent may know of a leader that it cannot reach.
+    pub(super) async fn find_leader(&self, agent: &Connection) -> bool {
+        let mut next_search_at = self.next_search_at.lock().await;
+        let Some(from) = self.position_of(agent).filter(|_| clock::now().mono >= *next_search_at) else { return false };
+        let probe = |(position, rank): (usize, u32)| async move {
+            sleep(STAGGER * rank).await;
+            self.connections[position].status_of(GET_EXECUTORS, FAILOVER_DELAY).await?.is_success().then_some(position)
+        };
+        let mut probes: FuturesUnordered<_> = self.others(from).zip(0..).map(probe).collect();
+        while let Some(outcome) = probes.next().await {
+            if let Some(next) = outcome {
+                self.current.store(next, Ordering::Relaxed);
+                return true;
+            }
+        }
+        *next_search_at = clock::now().mono + SEARCH_PAUSE;
+        false
+    }
+
     /// Completes when `agent` has stopped responding and the client has failed over.
     pub(super) async fn wait_for_failover(&self, agent: &Connection, max_wait: Duration) {
-        let position = self.connections.iter().position(|it| std::ptr::eq(it, agent)).filter(|_| self.count() > 1);
-        let Some(position) = position else { return std::future::pending().await };
+        let Some(position) = self.position_of(agent) else { return std::future::pending().await };
         loop {
             sleep(PROBE_INTERVAL).await;
             if self.probe_or_fail_over(position, max_wait).await.is_ok_and(|live_position| live_position != position) {
@@ -79,6 +105,16 @@ impl Agents {
 
     fn position(&self) -> usize {
         self.current.load(Ordering::Relaxed)
+    }
+
+    /// Returns the position of an agent, if there are others to fail over to.
+    fn position_of(&self, agent: &Connection) -> Option<usize> {
+        self.connections.iter().position(|it| std::ptr::eq(it, agent)).filter(|_| self.count() > 1)
+    }
+
+    /// Returns the positions of the other agents, in the order in which they are tried.
+    fn others(&self, from: usize) -> impl Iterator<Item = usize> {
+        (from + 1..self.count()).chain(0..from)
     }
 
     /// Returns the position of a live agent. The one at `from` has a head start of `max_wait`.
@@ -112,7 +148,7 @@ impl Agents {
             sleep(STAGGER * rank).await;
             self.connections[position].probe().await.map(|_| position)
         };
-        let mut probes: FuturesUnordered<_> = (from + 1..self.count()).chain(0..from).zip(0..).map(probe).collect();
+        let mut probes: FuturesUnordered<_> = self.others(from).zip(0..).map(probe).collect();
         let mut tls_error = None;
         while let Some(outcome) = probes.next().await {
             match outcome {

@@ -16,7 +16,7 @@ pub(super) struct Response<'a> {
     pub(super) status: StatusCode,
     /// Whether an agent without a leader served the response from its local data.
     pub(super) is_stale: bool,
-    agent: &'a Connection,
+    pub(super) agent: &'a Connection,
     http: reqwest::Response,
     /// The frame decoder, if the response uses heartbeat framing.
     decoder: Option<Decoder>,

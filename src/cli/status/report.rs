@@ -52,9 +52,12 @@ pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, Clien
 }
 
 fn fetch_once(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
-    let cluster_json =
-        client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some(WATCH_WAIT))))?;
-    let mut cluster: Cluster = client.deserialize(&cluster_json)?;
+    let endpoint = GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some(WATCH_WAIT)));
+    client.with_cluster_view(endpoint, |cluster_json| build_report(client, &cluster_json))
+}
+
+fn build_report(client: &Client, cluster_json: &Value) -> Result<Report, ClientError> {
+    let mut cluster: Cluster = client.deserialize(cluster_json)?;
     let full_cluster = client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok();
     let vitals =
         full_cluster.and_then(|full_cluster| full_cluster.details).map(|details| details.vitals).unwrap_or_default();
