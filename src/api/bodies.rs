@@ -48,7 +48,7 @@ pub use self::deployments::{
     BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
     SentModule, TaskDirectoryBody, TaskHistory,
 };
-pub use self::errors::{ErrorBody, ErrorCode, Failure};
+pub use self::errors::{AUDIT_REJECTION, ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;

@@ -195,20 +195,25 @@ impl Client {
         )
     }
 
-    /// Streams a request body of `size` bytes in chunks from a callback. An empty chunk marks the end.
-    pub(super) fn put_chunks(
+    /// Streams a request body of `size` bytes. Each call of `read_chunks` must start at the beginning.
+    pub(super) fn put_chunks<I: Iterator<Item = std::io::Result<Vec<u8>>> + Send + 'static>(
         &self,
-        endpoint: Endpoint,
+        endpoint: &Endpoint,
         size: u64,
-        next_chunk: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
+        read_chunks: impl Fn() -> I,
     ) -> Result<Value, ClientError> {
-        let chunks = std::iter::repeat_with(next_chunk).take_while(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty));
-        let content = reqwest::Body::wrap_stream(futures_util::stream::iter(chunks));
-        let agent = self.choose_agent(false)?;
-        let request = agent.request(endpoint).header("content-type", "application/octet-stream");
-        let request = request.header("content-length", size).body(content);
-        let response = async { self.open(Response::receive(agent, request).await?).await?.body().await };
-        self.parse_json(&self.while_alive(agent, LONG_FAILOVER_DELAY, response)?)
+        let mut tried = Vec::new();
+        loop {
+            let agent = self.choose_agent(false)?;
+            let content = reqwest::Body::wrap_stream(futures_util::stream::iter(read_chunks()));
+            let request = agent.request(endpoint.clone()).header("content-type", "application/octet-stream");
+            let request = request.header("content-length", size).body(content);
+            let response = async { self.open(Response::receive(agent, request).await?).await?.body().await };
+            match self.while_alive(agent, LONG_FAILOVER_DELAY, response) {
+                Err(error) if self.fail_over_for_audit(agent, &error, &mut tried) => {}
+                outcome => return self.parse_json(&outcome?),
+            }
+        }
     }
 
     /// Deserializes a JSON response.
@@ -251,6 +256,7 @@ impl Client {
         let max_wait = if is_read { FAILOVER_DELAY } else { LONG_FAILOVER_DELAY };
         let mut failovers_left = self.agents.count() - 1;
         let mut searches_left = failovers_left;
+        let mut tried = Vec::new();
         loop {
             let agent = self.choose_agent(is_read)?;
             let request = build_request(agent.request(endpoint.clone()));
@@ -295,6 +301,7 @@ impl Client {
                 {
                     self.try_another_agent();
                 }
+                _ if self.fail_over_for_audit(agent, &error, &mut tried) => {}
                 _ => return Err(error),
             }
         }
@@ -309,6 +316,12 @@ impl Client {
             return self.token.is_some() && readiness() == Some(StatusCode::SERVICE_UNAVAILABLE);
         }
         error.has_code(ErrorCode::NoLeader) || is_read && error.has_code(ErrorCode::OutcomeUnknown)
+    }
+
+    /// Switches agents after an audit rejection, and returns whether it did. Only the agent that receives a request audits
+    /// it, so this also helps if the leader rejected it.
+    fn fail_over_for_audit(&self, agent: &Connection, error: &ClientError, tried: &mut Vec<usize>) -> bool {
+        error.is_audit_rejection() && self.runtime.block_on(self.agents.find_auditor(agent, tried))
     }
 
     fn agent(&self) -> &Connection {

@@ -1,7 +1,7 @@
 //! API client errors and their messages.
 
 use quorate_agent::handle::AgentRequestError;
-use quorate_api::bodies::ErrorCode;
+use quorate_api::bodies::{AUDIT_REJECTION, ErrorCode};
 use quorate_base::tls::TlsProblem;
 use reqwest::StatusCode;
 
@@ -94,6 +94,12 @@ impl ClientError {
     /// Whether the agent rejected the request because it is shutting down. This error has no dedicated code.
     pub(super) fn is_stopping(&self) -> bool {
         matches!(self, Self::Api { message, .. } if *message == AgentRequestError::Stopping.to_string())
+    }
+
+    /// Whether the agent did nothing because it cannot write its required audit trail.
+    pub(super) fn is_audit_rejection(&self) -> bool {
+        self.has_code(ErrorCode::Unavailable)
+            && matches!(self, Self::Api { message, .. } if message.starts_with(AUDIT_REJECTION))
     }
 
     /// Formats the error as CTS does when it fails to create or delete a task.

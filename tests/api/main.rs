@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 
 mod audit;
+mod audit_failover;
 mod flood;
 mod slow;
 mod sockets;

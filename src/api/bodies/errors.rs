@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The start of the 503 message of an agent that cannot write its required audit trail. The CLI recognizes the
+/// rejection by this text, which all releases send with the general code `unavailable` or with none.
+pub const AUDIT_REJECTION: &str = "nothing was done: this agent must";
+
 /// An error response, with or without a request ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Error"))]

@@ -13,6 +13,7 @@ use quorate_core::access::Identity;
 use quorate_report::audit::{AuditLine, AuditTrail, Outcome, Stage};
 use serde_json::{Value, json as object};
 
+use crate::bodies::AUDIT_REJECTION;
 use crate::handlers::call::Call;
 use crate::handlers::error::{ErrorFormat, error, message};
 use crate::handlers::path::percent_decode;
@@ -153,7 +154,7 @@ impl PendingAuditLine {
         if inner.trail.is_required() {
             let request = AuditLine { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
             if let Err(write_error) = inner.trail.write(&request).await {
-                let text = format!("nothing was done: this agent must {write_error}");
+                let text = format!("{AUDIT_REJECTION} {write_error}");
                 return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.error_format, &text, &inner.line.request_id));
             }
         }

@@ -13,7 +13,7 @@ use super::audited::PendingAuditLine;
 use super::body::BodyError;
 use super::follow::OpenStream;
 use super::response::ServerResponse;
-use super::snapshot::{Download, Transfer};
+use super::snapshot::{Download, Transfer, discard_upload};
 use super::stream::{RequestGuard, TableEntry};
 use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
 use crate::handlers::call::AgentContext;
@@ -58,9 +58,16 @@ async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiC
     };
     let mut audit_line = PendingAuditLine::new(&context, &http, &operation, &request);
     // A snapshot is too large to be read in advance.
-    let (payload, upload) =
+    let (payload, mut upload) =
         if operation.route.stream == Some(StreamKind::Restore) { (None, Some(payload)) } else { (Some(payload), None) };
-    let accepted = accept(&http, payload, &context, &operation, request, request_guard.as_ref(), &mut audit_line).await;
+    let mut accepted =
+        accept(&http, payload, &context, &operation, request, request_guard.as_ref(), &mut audit_line).await;
+    if let Ok(request) = &accepted
+        && let Err(rejection) = audit_line.begin(&request.body).await
+    {
+        OptionFuture::from(upload.take().map(discard_upload)).await;
+        accepted = Err(rejection.into());
+    }
     let transfer = |request| Transfer::new(&context.handle, &operation, request);
     let (response, streamed_body) = match (accepted, upload) {
         (Ok(request), Some(upload)) => {
@@ -138,7 +145,6 @@ async fn accept(
     if !operation.is_read_only {
         request_guard.into_iter().for_each(RequestGuard::mark_as_write);
     }
-    audit_line.begin(&request.body).await?;
     Ok(request)
 }
 

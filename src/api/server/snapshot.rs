@@ -69,9 +69,7 @@ impl Transfer {
         let work = actix_web::rt::spawn(async move {
             let response = self.upload(&mut payload).await.unwrap_or_else(|rejection| rejection);
             audit_line.finish(&response).await;
-            // A client that is still sending would see a broken connection instead of the reason.
-            let drain_body = async { while let Some(Ok(_)) = payload.next().await {} };
-            drop(tokio::time::timeout(limits::BODY.timeout, drain_body).await);
+            discard_upload(payload).await;
             response
         });
         work.await.unwrap_or(aborted).into()
@@ -175,6 +173,13 @@ impl Transfer {
     fn error(&self, status: StatusCode, text: &str) -> ApiResponse {
         error(status, ErrorFormat::WithRequestId, text, &self.request.request_id)
     }
+}
+
+/// Reads the rest of a rejected upload. A client that is still sending would see a broken connection instead of the
+/// reason.
+pub(super) async fn discard_upload(mut payload: Payload) {
+    let drain_body = async { while let Some(Ok(_)) = payload.next().await {} };
+    drop(tokio::time::timeout(limits::BODY.timeout, drain_body).await);
 }
 
 fn is_leader_unavailable(response: &ApiResponse) -> bool {

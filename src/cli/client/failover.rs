@@ -67,7 +67,7 @@ impl Agents {
 
     /// Moves to the next live agent, if there is one.
     pub(super) async fn rotate(&self) {
-        if let Ok(Ok(next)) = timeout(FAILOVER_DELAY, self.next_alive(self.position())).await {
+        if let Ok(Ok(next)) = timeout(FAILOVER_DELAY, self.next_alive(self.position(), &[])).await {
             self.current.store(next, Ordering::Relaxed);
         }
     }
@@ -90,6 +90,18 @@ impl Agents {
         }
         *next_search_at = clock::now().mono + SEARCH_PAUSE;
         false
+    }
+
+    /// Moves from an agent that cannot audit a request to a live one, and returns whether there is one. `tried` collects
+    /// the positions that the request has used, so that it moves to each agent only once.
+    pub(super) async fn find_auditor(&self, agent: &Connection, tried: &mut Vec<usize>) -> bool {
+        let Some(from) = self.position_of(agent) else { return false };
+        let Ok(next) = self.next_alive(from, tried).await else { return false };
+        tried.extend([from, next]);
+        self.current.store(next, Ordering::Relaxed);
+        let (from, next) = (agent.display_address(), self.connections[next].display_address());
+        print_stderr(&format!("==> {from} cannot write its audit trail; using {next}"));
+        true
     }
 
     /// Completes when `agent` has stopped responding and the client has failed over.
@@ -121,13 +133,13 @@ impl Agents {
     async fn probe_or_fail_over(&self, from: usize, max_wait: Duration) -> Result<usize, ClientError> {
         let delayed_failover = async {
             sleep(max_wait).await;
-            self.next_alive(from).await
+            self.next_alive(from, &[]).await
         };
         let next = tokio::select! {
             biased;
             probe_result = self.connections[from].probe() => match probe_result {
                 Ok(_) => return Ok(from),
-                Err(error) => self.next_alive(from).await.map_err(|tls_error| tls_error.unwrap_or(error))?,
+                Err(error) => self.next_alive(from, &[]).await.map_err(|tls_error| tls_error.unwrap_or(error))?,
             },
             Ok(next) = delayed_failover => next,
         };
@@ -141,14 +153,15 @@ impl Agents {
         Ok(next)
     }
 
-    /// Finds a live agent other than the one at `from`. Fails with a TLS error if there was one, since that is likely
-    /// what the user must fix.
-    async fn next_alive(&self, from: usize) -> Result<usize, Option<ClientError>> {
+    /// Finds a live agent other than those at `from` and `skipped`. Fails with a TLS error if there was one, since that
+    /// is likely what the user must fix.
+    async fn next_alive(&self, from: usize, skipped: &[usize]) -> Result<usize, Option<ClientError>> {
         let probe = |(position, rank): (usize, u32)| async move {
             sleep(STAGGER * rank).await;
             self.connections[position].probe().await.map(|_| position)
         };
-        let mut probes: FuturesUnordered<_> = self.others(from).zip(0..).map(probe).collect();
+        let candidates = self.others(from).filter(|position| !skipped.contains(position));
+        let mut probes: FuturesUnordered<_> = candidates.zip(0..).map(probe).collect();
         let mut tls_error = None;
         while let Some(outcome) = probes.next().await {
             match outcome {

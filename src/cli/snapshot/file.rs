@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_core::records::{REVISION_CONTENT, RUN, STATE};
 use quorate_store::snapshot::{Header, Item, ReadError, Reader};
@@ -19,6 +21,19 @@ pub(super) fn read_chunk(file: &File) -> io::Result<Vec<u8>> {
     let mut chunk = Vec::with_capacity(CHUNK_SIZE);
     file.take(CHUNK_SIZE as u64).read_to_end(&mut chunk)?;
     Ok(chunk)
+}
+
+/// Reads a file from its beginning. The iterator has its own offset, because an abandoned upload may still be reading.
+pub(super) fn chunks(file: Arc<File>) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    let mut offset = 0;
+    let next_chunk = move || {
+        let mut chunk = vec![0; CHUNK_SIZE];
+        let length = file.read_at(&mut chunk, offset)?;
+        chunk.truncate(length);
+        offset += length as u64;
+        Ok(chunk)
+    };
+    std::iter::repeat_with(next_chunk).take_while(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty))
 }
 
 /// Metadata of a snapshot that passed verification.

@@ -1,6 +1,7 @@
 //! `quorate snapshot restore`: verifies the file, runs a preflight check, prompts for confirmation and uploads it.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -73,10 +74,14 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if !args.approval.confirm(&question, "the restore", "the restore")? {
         return Ok(());
     }
-    let mut progress = Progress::new("restoring");
-    let next_chunk = move || file::read_chunk(&source).inspect(|chunk| progress.advance(chunk.len(), Some(size)));
+    let source = Arc::new(source);
+    let read_chunks = || {
+        let mut progress = Progress::new("restoring");
+        file::chunks(source.clone())
+            .inspect(move |chunk| progress.advance(chunk.as_ref().map_or(0, Vec::len), Some(size)))
+    };
     let mut response =
-        client.put_chunks(with_options(RESTORE_SNAPSHOT), size, next_chunk).map_err(|error| match error {
+        client.put_chunks(&with_options(RESTORE_SNAPSHOT), size, read_chunks).map_err(|error| match error {
             ClientError::Unreachable(..) => to_failure(format!(
                 "{error}\nthe restore either completed or had no effect: if it completed, `quorate status` on \
              another agent shows the snapshot as the pause reason"
@@ -99,6 +104,7 @@ fn check(client: &Client, endpoint: &Endpoint, header: &Header) -> Result<Value,
     let deadline = clock::now().mono + LEADER_TIMEOUT;
     loop {
         match client.send(endpoint.clone(), &json!(header)) {
+            Err(error) if error.is_audit_rejection() && client.can_fail_over() => return Err(error.to_string()),
             Err(ClientError::Api { status, .. })
                 if matches!(status.as_u16(), 503 | 504) && clock::now().mono < deadline =>
             {
