@@ -5,16 +5,16 @@
 
 mod address;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_agent::handle::Handle;
 use quorate_base::runtime;
+use quorate_base::secret::SecretString;
 use quorate_config::Settings;
 use quorate_source::consul::{Client, ConsulError, Registrar};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 pub(super) use self::address::unreachable_check_warning;
@@ -33,8 +33,8 @@ pub(super) struct RegistrationHandle {
     registrar: Registrar,
     /// Registers, then checks the registration until it is stopped.
     task: JoinHandle<()>,
-    /// Whether Consul accepted the registration.
-    is_accepted: Arc<AtomicBool>,
+    /// The token with which Consul last accepted the registration, if it did.
+    accepted_token: watch::Receiver<Option<SecretString>>,
     rng: StdRng,
 }
 
@@ -62,24 +62,20 @@ pub(super) async fn register(
     };
     let mut rng = StdRng::seed_from_u64(seed);
     let (task_registrar, mut task_rng) = (registrar.clone(), StdRng::from_rng(&mut rng));
-    let is_accepted = Arc::new(AtomicBool::new(false));
-    let accepted_flag = is_accepted.clone();
+    let (accepted_tx, accepted_token) = watch::channel(None);
     let task = runtime::spawn(async move {
         if !agent.wait_for_leader(LEADER_WAIT).await {
             return;
         }
         match task_registrar.register(&mut task_rng).await {
-            Ok(()) => accepted_flag.store(true, Ordering::Relaxed),
+            Ok(token) => drop(accepted_tx.send_replace(Some(token))),
             Err(error) => {
                 tracing::error!(%error, "this agent will continue without registering itself as a service with Consul");
             }
         }
-        tokio::join!(
-            task_registrar.keep_registered(|| accepted_flag.store(true, Ordering::Relaxed)),
-            watch_health_check(&task_registrar, &agent)
-        );
+        tokio::join!(task_registrar.keep_registered(&accepted_tx), watch_health_check(&task_registrar, &agent));
     });
-    Ok(Some(RegistrationHandle { registrar, task, is_accepted, rng }))
+    Ok(Some(RegistrationHandle { registrar, task, accepted_token, rng }))
 }
 
 /// Reports in the log and in `quorate status` that Consul's check fails although this agent is healthy. Never returns.
@@ -111,10 +107,15 @@ impl RegistrationHandle {
         self.task.abort();
         // An in-flight registration must not arrive after the deregistration.
         drop(self.task.await);
-        if !self.is_accepted.load(Ordering::Relaxed) {
-            return;
-        }
-        match tokio::time::timeout(DEREGISTER_TIMEOUT, self.registrar.deregister(&mut self.rng)).await {
+        let Some(accepted_token) = self.accepted_token.borrow().clone() else { return };
+        let deregister = async {
+            // Consul may use the registration's token to remove the service from the catalog.
+            if accepted_token != self.registrar.token() {
+                drop(self.registrar.register_once().await);
+            }
+            self.registrar.deregister(&mut self.rng).await
+        };
+        match tokio::time::timeout(DEREGISTER_TIMEOUT, deregister).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the service could not be deregistered from Consul"),
             Err(_) => tracing::warn!("Consul did not deregister the service in time"),

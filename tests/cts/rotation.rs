@@ -183,3 +183,43 @@ fn notifications_traces_and_inventories_follow_their_files() {
         }
     }
 }
+
+/// Starts an agent, waits until it is `passing` in the catalog, and then replaces and revokes its token.
+fn rotate_registered_token<'a>(consul: &Consul, sandbox: &'a mut CtsSandbox) -> CtsAgent<'a> {
+    "token = file(\"token\")".clone_into(&mut sandbox.more);
+    let file = sandbox.path().join("token");
+    let issue_token = || {
+        let token = consul.put("acl/token", &json!({"Policies": [{"Name": "global-management"}]}));
+        fs::write(&file, token["SecretID"].as_str().unwrap()).unwrap();
+        format!("acl/token/{}", token["AccessorID"].as_str().unwrap())
+    };
+    let first_token = issue_token();
+    let agent = sandbox.serve("");
+    until("the check passes", || catalog_status(consul) == "passing");
+    issue_token();
+    consul.delete(&first_token);
+    agent
+}
+
+fn catalog_status(consul: &Consul) -> Value {
+    consul.get("health/checks/consul-terraform-sync")[0]["Status"].clone()
+}
+
+#[test]
+fn an_agent_that_dies_after_a_token_rotation_becomes_critical_in_the_catalog() {
+    let consul = Consul::start_with(ACL, Some("root"));
+    let mut sandbox = CtsSandbox::new(&consul);
+    let agent = rotate_registered_token(&consul, &mut sandbox);
+    until("the agent registers again", || agent.sandbox.log().contains("service with the current Consul token"));
+    assert_eq!(catalog_status(&consul), "passing");
+    agent.kill();
+    until("the check fails", || catalog_status(&consul) == "critical");
+}
+
+#[test]
+fn an_agent_that_stops_right_after_a_token_rotation_leaves_the_catalog() {
+    let consul = Consul::start_with(ACL, Some("root"));
+    let mut sandbox = CtsSandbox::new(&consul);
+    assert!(rotate_registered_token(&consul, &mut sandbox).interrupt().success());
+    until("the service is removed", || catalog_status(&consul).is_null());
+}

@@ -2,13 +2,18 @@
 //!
 //! A Consul agent drops the service if it loses its data, or after the health check has failed for a long time. So the
 //! registration is checked periodically and restored if it is missing.
+//!
+//! The Consul agent updates the catalog with the token that registered the service. Once that token is revoked, the
+//! check's status in the catalog never changes again, so the service is registered again with each new token.
 
 use std::time::Duration;
 
+use quorate_base::secret::SecretString;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::client::Client;
 use super::error::ConsulError;
@@ -19,6 +24,8 @@ use super::settings::Registration;
 const REGISTER_PATH: [&str; 4] = ["v1", "agent", "service", "register"];
 /// Interval for checking that the registration still exists. Matches the health check interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval for rereading the token. An agent that dies before it notices a rotation stays `passing`.
+const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for checking the registration.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of characters of health check output to report.
@@ -46,24 +53,25 @@ pub struct Registrar {
 
 impl Registrar {
     /// Registers the service, retrying for about ten minutes while Consul is unavailable. Drop the future to cancel.
-    pub async fn register(&self, rng: &mut StdRng) -> Result<(), ConsulError> {
+    /// Returns the token that Consul accepted.
+    pub async fn register(&self, rng: &mut StdRng) -> Result<SecretString, ConsulError> {
         tracing::info!(service = self.settings.service_name, id = self.id, "registering as a service with Consul");
-        let body = self.body();
-        self.put(&REGISTER_PATH, Some(&body), rng).await
+        let (body, token) = (self.body(), self.token());
+        self.put(&REGISTER_PATH, Some(&body), rng).await.map(|()| token)
     }
 
-    /// Re-registers the service whenever it is missing from Consul, and calls `on_registered` after each success. Never
-    /// returns.
-    pub async fn keep_registered(&self, on_registered: impl Fn()) {
+    /// Re-registers the service whenever it is missing from Consul or the token has changed. `accepted_token` holds the
+    /// token of the last successful registration. Never returns.
+    pub async fn keep_registered(&self, accepted_token: &watch::Sender<Option<SecretString>>) {
         let mut last_error = None;
+        let mut token = self.token();
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            match self.register_if_missing().await {
-                Ok(false) => last_error = None,
-                Ok(true) => {
-                    tracing::info!(id = self.id, "this agent's service was missing from Consul; re-registered it");
+            token = tokio::time::timeout(CHECK_INTERVAL, self.next_token(&token)).await.unwrap_or(token);
+            let is_new_token = accepted_token.borrow().as_ref() != Some(&token);
+            match self.renew(is_new_token).await {
+                Ok(()) => {
                     last_error = None;
-                    on_registered();
+                    accepted_token.send_replace(Some(token.clone()));
                 }
                 Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => {
@@ -74,17 +82,39 @@ impl Registrar {
         }
     }
 
-    /// Registers the service if it is missing, and returns whether it did. An existing service is left alone, because
-    /// re-registering would briefly make its check critical.
-    async fn register_if_missing(&self) -> Result<bool, ConsulError> {
-        if self.is_registered().await? {
-            return Ok(false);
+    /// Returns the token for the next request.
+    pub fn token(&self) -> SecretString {
+        self.client.credentials().token
+    }
+
+    /// Waits for a token other than `previous`.
+    async fn next_token(&self, previous: &SecretString) -> SecretString {
+        loop {
+            tokio::time::sleep(TOKEN_INTERVAL).await;
+            let token = self.token();
+            if token != *previous {
+                return token;
+            }
         }
-        self.client
-            .put(&REGISTER_PATH, &self.parameters(), Some(&self.body()))
-            .await
-            .map_err(|error| self.explain_denial(error))?;
-        Ok(true)
+    }
+
+    /// Registers the service if it is missing or the token is new. Otherwise it is left alone, because re-registering
+    /// restarts its check.
+    async fn renew(&self, is_new_token: bool) -> Result<(), ConsulError> {
+        if is_new_token {
+            self.register_once().await?;
+            tracing::info!(id = self.id, "registered this agent's service with the current Consul token");
+        } else if !self.is_registered().await? {
+            self.register_once().await?;
+            tracing::info!(id = self.id, "this agent's service was missing from Consul; re-registered it");
+        }
+        Ok(())
+    }
+
+    /// Registers the service without retries.
+    pub async fn register_once(&self) -> Result<(), ConsulError> {
+        let result = self.client.put(&REGISTER_PATH, &self.parameters(), Some(&self.body())).await;
+        result.map_err(|error| self.explain_denial(error))
     }
 
     /// Returns the first output line of this agent's health check, if Consul ran the check and it failed.

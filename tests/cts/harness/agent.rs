@@ -124,6 +124,10 @@ pub(crate) struct CtsAgent<'a> {
 }
 
 impl CtsAgent<'_> {
+    pub(crate) fn kill(&self) {
+        self.daemon.kill();
+    }
+
     /// Waits until the agent is the leader and lists this many tasks.
     pub(crate) fn wait_up(&self, tasks: usize) {
         until("the daemon leads", || {
