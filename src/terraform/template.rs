@@ -205,15 +205,29 @@ pub fn credential(
     if required.is_empty() || !required.iter().all(|lookup| matches!(lookup, Lookup::File(_))) {
         return rendered.into();
     }
-    // The text around an empty file, such as `Bearer `, would pass for a value.
-    let read_non_empty = |path: &str| match read_file(path)? {
+    let (name, definition, env) = (template.0.to_string(), template.1.clone(), env.clone());
+    let read = move || {
+        let render = |read_file| render_from_files(&template, &env, read_file).map(|it| it.texts.1);
+        // Blank lines stay wherever they can be part of the value, as in a signing key.
+        render(read_non_empty).and_then(|text| if syntax(&text) { Ok(text) } else { render(read_without_blank_lines) })
+    };
+    let repaired = if syntax(rendered) { None } else { read().ok() };
+    Credential::from(repaired.as_deref().unwrap_or(rendered)).reread_with(name, definition, syntax, read)
+}
+
+/// Rejects an empty file, because the text around it, such as `Bearer `, would pass for a value.
+fn read_non_empty(path: &str) -> Result<Value, String> {
+    match read_file(path)? {
         Value::String(text) if text.trim().is_empty() => Err("is empty".to_owned()),
         value => Ok(value),
-    };
-    let env = env.clone();
-    Credential::from(rendered).reread_with(template.0.to_string(), template.1.clone(), syntax, move || {
-        render_from_files(&template, &env, read_non_empty).map(|it| it.texts.1)
-    })
+    }
+}
+
+/// Drops the blank lines that tools such as Vault Agent leave around a rendered secret.
+fn read_without_blank_lines(path: &str) -> Result<Value, String> {
+    let contents = read_non_empty(path)?;
+    let lines = contents.as_str().unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
+    Ok(Value::String(lines.collect::<Vec<_>>().join("\n")))
 }
 
 fn render_from_files<T: Templated>(

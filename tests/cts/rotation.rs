@@ -223,3 +223,31 @@ fn an_agent_that_stops_right_after_a_token_rotation_leaves_the_catalog() {
     assert!(rotate_registered_token(&consul, &mut sandbox).interrupt().success());
     until("the service is removed", || catalog_status(&consul).is_null());
 }
+
+#[test]
+fn blank_lines_around_a_token_are_ignored_at_startup_and_after_a_rotation() {
+    let (sandbox, (url, heads)) = (Sandbox::new(), recorder());
+    sandbox.file("token", "\nfirst\n");
+    let token = r#"{{ file \"token\" }}"#;
+    let agent = sandbox.start(&format!(
+        r#"
+        consul {{ address = "{url}" token = "{token}" }}
+        telemetry {{ otlp {{ endpoint = "{url}" headers = {{ authorization = "Bearer {token}" }} }} }}
+        inventory "cmdb" {{ every = "1s" http_sd {{ url = "{url}/targets" authorization = "Bearer {token}" }} }}
+        task {{ name = "lb" command = ["true"] condition "services" {{ inventory = "cmdb" names = ["web"] }} }}
+        inventory "jobs" {{ every = "1s" nomad {{ address = "{url}" token = "{token}" }} }}
+        task {{ name = "dns" command = ["true"] condition "services" {{ inventory = "jobs" names = ["web"] }} }}
+        task {{ name = "tick" command = ["true"] condition "schedule" {{ cron = "* * * * * * *" }} }}
+        "#
+    ));
+    agent.wait_leading();
+    for contents in ["\nfirst\n", " \r\nsecond\r\n\r\n"] {
+        sandbox.file("token", contents);
+        let senders = [("/targets", "bearer"), ("/v1/traces", "bearer"), ("", "consul-token:"), ("", "nomad-token:")];
+        for (path, header) in senders {
+            let expected = format!("{header} {}", contents.trim());
+            let is_sent = |head: &String| head.contains(path) && head.contains(&expected);
+            until(&format!("{path} gets {expected}"), || heads.lock().unwrap().iter().any(is_sent));
+        }
+    }
+}
