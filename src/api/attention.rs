@@ -3,12 +3,14 @@
 //! The list is a pure function of other API responses, so it reveals nothing that they would redact. It can also be
 //! built from an older release's responses, or from an agent's local replica while there is no leader.
 
+mod health;
 mod members;
 mod sources;
 mod states;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod vitals;
 mod zones;
 
 use std::cmp::Reverse;

@@ -1,75 +1,36 @@
 //! Cluster and agent problems.
 
-use std::collections::BTreeMap;
-
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::health::ProblemKind;
-use quorate_source::limit;
 
-use super::format_names;
+use super::{format_names, health, vitals};
 use crate::bodies::{
-    Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, Member, MemberHealthBody, ProblemBody,
-    Severity, Subject,
+    Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ProblemBody, Subject,
 };
-
-/// How long before expiry a certificate is listed. A short-lived one degrades the cluster's health only later.
-const CERTIFICATE_WARNING_PERIOD: TimeDelta = TimeDelta::days(14);
-/// The highest health score that a single late probe can cause.
-const HEALTH_SCORE_NORMAL: u8 = 2;
 
 pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
-    let mut problems: Vec<_> = alarms.chain(no_leader(cluster)).chain(down_members(cluster)).collect();
+    let verdict = health::verdict(cluster);
+    let explained = verdict.iter().flat_map(|problem| health::explain(problem, cluster, now));
+    let mut problems: Vec<_> = alarms.chain(explained).collect();
     let Some(details) = &cluster.details else { return problems };
-    if let Some(error) = details.witness.as_ref().and_then(|witness| witness.error.as_ref()) {
-        let text = format!("Consul is not responding, so losing one agent would stop all tasks: {error}");
-        problems.push(ProblemBody::warning("witness", Subject::cluster(), text));
-    }
-    for id in details.cluster_version.iter().flat_map(|version| &version.too_old) {
-        let text =
-            format!("{id} is older than the cluster, so it cannot become the leader or execute runs; upgrade it");
-        problems.push(ProblemBody::warning("too-old", Subject::agent(id), text));
-    }
-    for fault in &details.replication_faults {
-        problems.push(ProblemBody::warning("cannot-replicate", Subject::agent(&fault.member), &fault.text));
-    }
     problems.extend(dead_voters(cluster));
-    problems.extend(not_ready(cluster, details));
-    for (id, health) in &details.vitals {
-        problems.extend(host_problems(id, health));
-        problems.extend(standby_problems(id, health));
-        problems.extend(certificate_problem(id, health, now));
-    }
-    problems.extend(missing_notify_blocks(cluster, details));
-    problems.extend(other_health_problems(cluster, &problems));
-    problems
-}
-
-/// Returns the problems in the cluster's health that are not yet listed with more detail.
-fn other_health_problems(cluster: &Cluster, detailed: &[ProblemBody]) -> Vec<ProblemBody> {
-    let is_listed = |problem: &ProblemBody| {
-        let mut kinds = detailed.iter().filter(|it| it.subject == problem.subject).map(|it| it.kind.as_str());
-        kinds.any(|kind| {
-            kind == problem.kind
-                || problem.kind == "cannot-work" && matches!(kind, "not-prepared" | "not-ready" | "terraform-too-old")
-        })
-    };
-    let problems = cluster.health.iter().flat_map(|health| &health.problems).map(|problem| {
-        let subject = problem.member.as_deref().map_or_else(Subject::cluster, Subject::agent);
-        let body = ProblemBody::warning(&problem.kind, subject, &problem.text);
-        match cluster.members.iter().find(|it| problem.kind == "stopped" && it.id == body.subject.name) {
-            Some(member) => ProblemBody {
-                text: format!(
-                    "{}. Start it, or run `quorate force-leave {}` if it is gone for good",
-                    body.text, member.id
-                ),
-                since: member.state_since.clone(),
-                ..body
-            },
-            None => body,
+    // These warnings are wider than the verdict: they include a site that is down for everyone, a task that is not
+    // stored yet, and a short-lived certificate.
+    for id in details.vitals.keys().chain([&cluster.observed_by]).collect_set() {
+        let is_explained =
+            |kind| verdict.iter().any(|it| it.known_kind() == Some(kind) && it.member.as_ref() == Some(id));
+        if !is_explained(ProblemKind::CannotWork) {
+            problems.extend(vitals::work_problems(cluster, id));
         }
-    });
-    problems.filter(|problem| !is_listed(problem)).collect()
+        if !is_explained(ProblemKind::Certificate) {
+            problems.extend(vitals::certificate_problem(cluster, id, now));
+        }
+    }
+    problems.extend(details.vitals.iter().flat_map(|(id, health)| vitals::host_warnings(id, health)));
+    problems.extend(missing_notify_blocks(cluster, details));
+    problems
 }
 
 /// Reports the agents that would not send all notifications as the leader.
@@ -113,36 +74,6 @@ pub(super) fn differing_modules(cluster: &Cluster, tasks: &[ClusterTaskBody]) ->
     members.filter_map(|(id, health)| module_mismatch(id, health, cluster, tasks)).collect()
 }
 
-fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
-    let Cluster { quorum, observed_by, reason, .. } = cluster;
-    if cluster.leader.is_some() {
-        return None;
-    }
-    let is_bootstrapped = cluster.details.as_ref().is_none_or(|details| details.formed);
-    let state = if is_bootstrapped && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
-    let explanation =
-        if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches("no quorum: ") };
-    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {explanation}")))
-}
-
-fn down_members(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
-    let address_suffix = |address: &str| if address.is_empty() { String::new() } else { format!(" at {address}") };
-    let local_member = cluster.members.iter().find(|member| member.id == cluster.observed_by);
-    let local = local_member.map(|local| address_suffix(&local.gossip_address)).unwrap_or_default();
-    let is_down = |member: &&Member| match &cluster.health {
-        Some(health) => health.has_problem(ProblemKind::Down, &member.id),
-        None => member.state == "down",
-    };
-    cluster.members.iter().filter(is_down).map(move |member| {
-        let text =
-            format!("this agent{local} gets no response from {}{}", member.id, address_suffix(&member.gossip_address));
-        ProblemBody {
-            since: member.state_since.clone(),
-            ..ProblemBody::warning("down", Subject::agent(&member.id), text)
-        }
-    })
-}
-
 /// Reports voters that are down or stopped, if removing them would improve failure tolerance.
 fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
     let stopped_voters = cluster.members.iter().filter(|it| it.voter && matches!(it.state.as_str(), "down" | "left"));
@@ -157,70 +88,6 @@ fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
     );
     let commands: Vec<String> = stopped_voters.iter().map(|id| format!("quorate force-leave {id}")).collect();
     Some(ProblemBody::warning("dead-voters", Subject::cluster(), text).with_command(commands.join(" && ")))
-}
-
-fn not_ready(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
-    let mut reasons = BTreeMap::from([(&cluster.observed_by, details.not_ready.as_ref())]);
-    if cluster.leader.is_some() {
-        for (id, health) in &details.vitals {
-            reasons.entry(id).or_insert(health.not_ready.as_ref());
-        }
-    } else {
-        // Without a leader no agent is ready, and `no-leader` reports why.
-        reasons.retain(|_, reason| *reason != Some(&cluster.reason));
-    }
-    let problem = |id: &str, reason| {
-        ProblemBody::warning("not-ready", Subject::agent(id), format!("{id} is not ready: {reason}"))
-    };
-    reasons.into_iter().filter_map(|(id, reason)| Some(problem(id, reason?))).collect()
-}
-
-/// Returns the problems that must be fixed on an agent's host.
-fn host_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
-    let mut problems = Vec::new();
-    for (check, error) in &health.cannot_work {
-        // Consul's own errors, such as "Unexpected response code: 403", do not identify their source.
-        let source = if check == "consul" && !error.contains("Consul") { "Consul check failed: " } else { "" };
-        let message = format!("{source}{}", limit::with_advice(error));
-        problems.push(if health.only_pool_sources_fail {
-            ProblemBody::warning(
-                "cannot-work",
-                Subject::agent(id),
-                format!("{id} cannot read a pool source: {message}"),
-            )
-        } else {
-            ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot run tasks: {message}"))
-        });
-    }
-    if !health.terraform_too_old_for.is_empty() {
-        let binary = health.terraform.as_deref().unwrap_or("Terraform");
-        let tasks = format_names(&health.terraform_too_old_for);
-        let text = format!("{binary} on {id} is too old for the stored state of: {tasks}; upgrade it on that agent");
-        problems.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
-    }
-    if let Some(warning) = &health.registration_warning {
-        problems.push(ProblemBody::warning(
-            "registration",
-            Subject::agent(id),
-            format!("{id} is healthy, but {warning}"),
-        ));
-    }
-    if health.health_score > HEALTH_SCORE_NORMAL {
-        let text = format!("{id} is running slowly: its host or network is overloaded");
-        problems.push(ProblemBody::warning("slow", Subject::agent(id), text));
-    }
-    problems
-}
-
-/// Reports each reason why an agent could not download and initialize tasks in advance.
-fn standby_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
-    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (task, reason) in health.standby.iter().flat_map(|standby| &standby.reasons) {
-        by_reason.entry(reason).or_default().push(task);
-    }
-    let texts =
-        by_reason.iter().map(|(reason, tasks)| format!("{id} is not ready for {}: {reason}", format_names(tasks)));
-    texts.map(|text| ProblemBody::warning("not-prepared", Subject::agent(id), text)).collect()
 }
 
 fn module_mismatch(
@@ -252,20 +119,4 @@ fn module_mismatch(
     let explanation = "new module edits take effect on the next run, but older files only if you deploy them, \
                        which replaces the current revision";
     Some(problem(explanation).with_command(format!("quorate task deploy {task}")))
-}
-
-fn certificate_problem(id: &str, health: &MemberHealthBody, now: DateTime<Utc>) -> Option<ProblemBody> {
-    let expires_at = DateTime::parse_from_rfc3339(health.certificate_expiry.as_deref()?).ok()?.to_utc();
-    if expires_at - now >= CERTIFICATE_WARNING_PERIOD {
-        return None;
-    }
-    let (severity, verb) =
-        if expires_at <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
-    let text = format!(
-        "the certificate of {id} {verb} on {}. Issue a new one from your CA, or with the command below if \
-         `config init` generated it. Then copy it to {id}; no restart is needed",
-        expires_at.format("%Y-%m-%d at %H:%M UTC")
-    );
-    let problem = ProblemBody { severity, ..ProblemBody::warning("certificate", Subject::agent(id), text) };
-    Some(problem.with_command("quorate config init -out DIR -renew"))
 }

@@ -45,9 +45,10 @@ impl From<&ClusterHealth> for ClusterHealthBody {
     }
 }
 
-impl ClusterHealthBody {
-    pub(crate) fn has_problem(&self, kind: ProblemKind, member: &str) -> bool {
-        self.problems.iter().any(|it| it.kind == kind.as_str() && it.member.as_deref() == Some(member))
+impl HealthProblemBody {
+    /// Returns the kind, or `None` if it is from a later release.
+    pub(crate) fn known_kind(&self) -> Option<ProblemKind> {
+        ProblemKind::ALL.into_iter().find(|kind| kind.as_str() == self.kind)
     }
 }
 

@@ -1,0 +1,138 @@
+//! Adds details and advice to the problems in the cluster's health.
+
+use chrono::{DateTime, Utc};
+use quorate_cluster::collections::Collect as _;
+use quorate_core::health::ProblemKind;
+
+use super::vitals;
+use crate::bodies::{Cluster, HealthProblemBody, Member, ProblemBody, Subject};
+
+/// Returns the problems that degrade the cluster's health.
+pub(super) fn verdict(cluster: &Cluster) -> Vec<HealthProblemBody> {
+    cluster.health.as_ref().map_or_else(|| verdict_of_older_agent(cluster), |health| health.problems.clone())
+}
+
+/// Finds the problems in a response without `health`. They need no text, because [`explain`] has details for each.
+fn verdict_of_older_agent(cluster: &Cluster) -> Vec<HealthProblemBody> {
+    let down = cluster.members.iter().filter(|member| member.state == "down");
+    let mut found = down.map(|member| (ProblemKind::Down, Some(&member.id))).collect_set();
+    found.extend(cluster.leader.is_none().then_some((ProblemKind::NoLeader, None)));
+    found.extend(witness_error(cluster).map(|_| (ProblemKind::Witness, None)));
+    if let Some(details) = &cluster.details {
+        let too_old = details.cluster_version.iter().flat_map(|version| &version.too_old);
+        found.extend(too_old.map(|id| (ProblemKind::TooOld, Some(id))));
+        found.extend(details.replication_faults.iter().map(|it| (ProblemKind::CannotReplicate, Some(&it.member))));
+    }
+    let bodies = found.into_iter().map(|(kind, member)| HealthProblemBody {
+        kind: kind.as_str().to_owned(),
+        member: member.cloned(),
+        text: String::new(),
+    });
+    bodies.collect()
+}
+
+/// Returns at least one entry for a problem. Without details, that has the verdict's own text.
+pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+    let subject = problem.member.as_deref().map_or_else(Subject::cluster, Subject::agent);
+    let id = subject.name.as_str();
+    let warning = |text: String| ProblemBody::warning(&problem.kind, subject.clone(), text);
+    let absence =
+        |text| ProblemBody { since: member(cluster, id).and_then(|it| it.state_since.clone()), ..warning(text) };
+    let entries = match problem.known_kind() {
+        Some(ProblemKind::NoLeader) => Vec::from_iter(no_leader(cluster)),
+        Some(ProblemKind::Down) => {
+            let (local, remote) = (address_suffix(cluster, &cluster.observed_by), address_suffix(cluster, id));
+            vec![absence(format!("this agent{local} gets no response from {id}{remote}"))]
+        }
+        Some(ProblemKind::Stopped) => {
+            vec![absence(format!(
+                "{}. Start it, or run `quorate force-leave {id}` if it is gone for good",
+                problem.text
+            ))]
+        }
+        Some(ProblemKind::CannotReplicate) => {
+            let faults = cluster.details.iter().flat_map(|details| &details.replication_faults);
+            faults.filter(|fault| fault.member == id).map(|fault| warning(fault.text.clone())).collect()
+        }
+        Some(ProblemKind::CannotWork) => vitals::work_problems(cluster, id),
+        Some(ProblemKind::TooOld) => vec![warning(format!(
+            "{id} is older than the cluster, so it cannot become the leader or execute runs; upgrade it"
+        ))],
+        Some(ProblemKind::Witness) => Vec::from_iter(witness_error(cluster).map(|error| {
+            warning(format!("Consul is not responding, so losing one agent would stop all tasks: {error}"))
+        })),
+        Some(ProblemKind::Certificate) => Vec::from_iter(vitals::certificate_problem(cluster, id, now)),
+        Some(ProblemKind::MissingVote) | None => Vec::new(),
+    };
+    if entries.is_empty() { vec![warning(problem.text.clone())] } else { entries }
+}
+
+fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
+    let Cluster { quorum, observed_by, reason, .. } = cluster;
+    if cluster.leader.is_some() {
+        return None;
+    }
+    let is_bootstrapped = cluster.details.as_ref().is_none_or(|details| details.formed);
+    let state = if is_bootstrapped && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
+    let explanation =
+        if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches("no quorum: ") };
+    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {explanation}")))
+}
+
+fn witness_error(cluster: &Cluster) -> Option<&str> {
+    cluster.details.as_ref()?.witness.as_ref()?.error.as_deref()
+}
+
+fn member<'a>(cluster: &'a Cluster, id: &str) -> Option<&'a Member> {
+    cluster.members.iter().find(|member| member.id == id)
+}
+
+fn address_suffix(cluster: &Cluster, id: &str) -> String {
+    let address = member(cluster, id).map(|member| &member.gossip_address).filter(|address| !address.is_empty());
+    address.map(|address| format!(" at {address}")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::attention::local_problems;
+
+    /// Lists the problems of a cluster whose details report three faults of `a2`.
+    fn list(health: &Value) -> Vec<ProblemBody> {
+        let cluster = json!({
+            "cluster_name": "edge", "members": [], "leader": "a1", "epoch": 1, "health": health,
+            "quorum": {"mode": "quorum", "voters": 2, "alive": 2, "needed": 2, "held": true},
+            "observed_by": "a1", "index": 1, "request_id": "r",
+            "details": {
+                "high_availability": true, "formed": true, "leading": true, "leader_why": "",
+                "replication_faults": [{"member": "a2", "address": "", "protocol": "tcp", "text": "details"}],
+                "vitals": {"a2": {
+                    "health_score": 0, "cannot_work": {"vault": "details"}, "certificate_expiry": "1970-01-02T00:00:00Z",
+                }},
+            },
+        });
+        local_problems(&serde_json::from_value(cluster).unwrap(), DateTime::UNIX_EPOCH)
+    }
+
+    #[test]
+    fn each_health_problem_is_listed_once_with_or_without_details() {
+        for kind in ProblemKind::ALL.map(ProblemKind::as_str).into_iter().chain(["of-a-later-release"]) {
+            for id in ["a2", "a3"] {
+                let problem = json!({"kind": kind, "member": id, "text": "verdict"});
+                let found = list(&json!({"status": "degraded", "failure_tolerance": 0, "problems": [problem]}));
+                let matching = found.iter().filter(|it| it.kind == kind && it.subject.name == id);
+                assert_eq!(matching.count(), 1, "{kind} of {id}: {found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_wider_warnings_go_beyond_the_verdict_if_there_is_one() {
+        let kinds = |health| list(&health).into_iter().map(|problem| problem.kind).collect::<Vec<_>>();
+        let healthy = json!({"status": "healthy", "failure_tolerance": 0, "problems": []});
+        assert_eq!(kinds(healthy), ["cannot-work", "certificate"]);
+        assert_eq!(kinds(Value::Null), ["cannot-work", "certificate", "cannot-replicate"]);
+    }
+}
