@@ -7,4 +7,5 @@ mod chains;
 mod cluster;
 mod events;
 mod logs;
+mod shortfalls;
 mod single;

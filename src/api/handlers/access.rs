@@ -1,15 +1,18 @@
 //! Authorizes requests and filters responses by permission. `authentication` identifies the caller.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::TasksSnapshot;
+use quorate_agent::member_health::MemberHealth;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{Identity, RequiredPermission, Role, Scope, ScopedRoles, UnknownToken};
 use quorate_core::task::report::TaskReport;
 use quorate_core::task::resource_changes::ResourceChanges;
+use quorate_report::health::Dependency;
 use quorate_report::tasks_snapshot::SourceReport;
 
 use super::error::ApiError;
@@ -104,9 +107,7 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
         is_leader: tasks.is_leader,
         tasks: tasks.tasks.filter_map(|task| is_visible(&task.name).then(|| redact(task))),
         specs: tasks.specs.filter_map(|spec| is_visible(&spec.name).then(|| spec.clone())),
-        differences: differences
-            .filter(|(_, diffs): &(_, std::collections::BTreeMap<_, _>)| !diffs.is_empty())
-            .collect_map(),
+        differences: differences.filter(|(_, diffs): &(_, BTreeMap<_, _>)| !diffs.is_empty()).collect_map(),
         // A source's status lists the queries of all tasks.
         sources: if roles.allows(&RequiredPermission::new(Role::Read, Scope::Global)) {
             tasks.sources.iter().map(|(id, report)| (id.clone(), without_error_details(report))).collect_map()
@@ -127,6 +128,26 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
             .collect_map(),
         deleted: tasks.deleted.iter().filter(|task| is_visible(task)).cloned().collect(),
     })
+}
+
+/// Returns a member's failed checks. An error can name the inventory, service or secret of any task, so a scoped caller
+/// gets only the errors that are known to name none of another task's.
+pub(super) fn visible_check_errors(health: &MemberHealth, roles: &ScopedRoles) -> BTreeMap<String, String> {
+    let blocks_only_own_tasks = health.blocked.as_ref().is_some_and(|blocked| {
+        let mut tasks = blocked.as_leader.union(&blocked.as_executor).chain(blocked.unreadable_sites.keys()).peekable();
+        tasks.peek().is_some() && tasks.all(|task| roles.allows_task(Role::Read, task))
+    });
+    let is_visible = |check: &str| {
+        let is_one_of = |checks: &[Dependency]| checks.iter().any(|it| it.as_str() == check);
+        roles.allows(&RequiredPermission::new(Role::Read, Scope::Global))
+            || is_one_of(&[Dependency::Terraform, Dependency::WorkingDir])
+            || is_one_of(&Dependency::SOURCES) && blocks_only_own_tasks
+    };
+    let mut errors = health.failed_checks.clone();
+    for (check, error) in errors.iter_mut().filter(|(check, _)| !is_visible(check)) {
+        *error = format!("(the error of its {check} check requires the read role for all tasks)");
+    }
+    errors
 }
 
 /// Removes an inventory's error output, which requires the same role as reading the inventory.

@@ -23,6 +23,7 @@ use quorate_core::health::HealthStatus;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
+use super::access::visible_check_errors;
 use super::call::{AgentContext, Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, parse_number};
@@ -206,8 +207,8 @@ async fn add_health_and_history(
     let Some(service) = &context.handle.member_health else { return };
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (member_health, past_leaders) = tokio::join!(service.all(), service.past_leaders(&snapshot.past_leaders));
-    let roles = context.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
-    let is_visible = |task: &&String| roles.as_ref().is_some_and(|roles| roles.allows_task(Role::Read, task));
+    let roles = context.handle.authorizer.admit(&call.caller.identity).map(|(_, roles)| roles).unwrap_or_default();
+    let is_visible = |task: &&String| roles.allows_task(Role::Read, task);
     let health_body = |health: &MemberHealth| MemberHealthBody {
         health_score: health.health_score,
         lease_left_ms: health.lease_left_ms,
@@ -224,7 +225,7 @@ async fn add_health_and_history(
         differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),
-        cannot_work: health.failed_checks.clone(),
+        cannot_work: visible_check_errors(health, &roles),
         only_pool_sources_fail: health.blocked.as_ref().is_some_and(BlockedTasks::is_only_missing_sites),
         standby: health.standby.as_ref().map(|report| StandbyBody::from_report(report, |task| is_visible(&task))),
     };
