@@ -23,7 +23,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use quorate_report::health::{Health, StandbyReport, TaskScope};
 use quorate_report::metrics::text::MetricsText;
-use quorate_run::revisions::HealthReport;
+use quorate_run::revisions::LocalFilesReport;
 use quorate_source::limit::Limit;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -71,7 +71,7 @@ pub struct MemberHealth {
     /// The status of the agent's local task files and Terraform binary. Older agents omit this.
     #[serde(default)]
     #[serde(rename = "survey")]
-    pub health_report: HealthReport,
+    pub health_report: LocalFilesReport,
     /// Whether the agent is eligible to be the leader. Older agents omit this.
     #[serde(default)]
     #[serde(rename = "ability")]
@@ -152,7 +152,7 @@ pub struct MemberHealthService {
     metrics: Arc<dyn MetricsText>,
     control: Control,
     replica: Replica,
-    health_report: watch::Receiver<HealthReport>,
+    health_report: watch::Receiver<LocalFilesReport>,
     notify_blocks: Vec<String>,
     registration_warning: watch::Sender<Option<String>>,
     /// The last responses with their time (`Now::mono`). Concurrent requests wait for the same responses.
@@ -166,7 +166,7 @@ impl MemberHealthService {
         metrics: Arc<dyn MetricsText>,
         control: Control,
         replica: Replica,
-        health_report: watch::Receiver<HealthReport>,
+        health_report: watch::Receiver<LocalFilesReport>,
         notify_blocks: Vec<String>,
     ) -> Self {
         Self {
@@ -183,7 +183,7 @@ impl MemberHealthService {
     }
 
     /// Watches the status of this agent's task files and Terraform binary.
-    pub(crate) fn watch_files(&self) -> watch::Receiver<HealthReport> {
+    pub(crate) fn watch_files(&self) -> watch::Receiver<LocalFilesReport> {
         self.health_report.clone()
     }
 

@@ -17,7 +17,7 @@ use quorate_peer::api_request::ApiRequest;
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::replica::Replica;
 use quorate_run::delegation::Transport;
-use quorate_run::revisions::{HealthReport, LocalModuleReader};
+use quorate_run::revisions::{LocalFilesReport, LocalModuleReader};
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{debug, error, info, warn};
 
@@ -51,7 +51,7 @@ pub(super) struct Files {
     reader: TaskReader,
     transport: Transport,
     module_reader: Arc<LocalModuleReader>,
-    health_report: watch::Sender<HealthReport>,
+    health_report: watch::Sender<LocalFilesReport>,
     module_reads: mpsc::UnboundedSender<ModuleRead>,
     /// The sequence number of the next report.
     next_report_seq: Arc<AtomicU64>,

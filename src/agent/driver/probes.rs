@@ -22,7 +22,7 @@ use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
 use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
-use quorate_run::revisions::HealthReport;
+use quorate_run::revisions::LocalFilesReport;
 use quorate_run::runner::Standby;
 use quorate_source::Registry;
 use tokio::sync::{mpsc, watch};
@@ -175,7 +175,7 @@ async fn run_probe<P: Probe>(
 
 /// Adds the tasks whose state is too new for this agent's Terraform to the findings.
 async fn track_newer_states(
-    mut files: watch::Receiver<HealthReport>,
+    mut files: watch::Receiver<LocalFilesReport>,
     requirements: watch::Receiver<Arc<Requirements>>,
     findings_tx: watch::Sender<DependencyChecks>,
 ) {

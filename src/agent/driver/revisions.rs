@@ -10,7 +10,7 @@ use quorate_core::revision::{ModuleSnapshot, RevisionContent};
 use quorate_core::task::{RunId, TaskName};
 use quorate_peer::replica::Replica;
 use quorate_proto::codec;
-use quorate_run::revisions::{HealthReport, RevisionFileLoader, StateWriters};
+use quorate_run::revisions::{LocalFilesReport, RevisionFileLoader, StateWriters};
 use quorate_run::runner::Runner;
 use quorate_terraform::Binary;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -31,7 +31,7 @@ pub(super) enum ModuleRead {
 pub(super) struct Revisions {
     pub(super) file_loader: Arc<RevisionFileLoader>,
     replica: Replica,
-    pub(super) health_report: watch::Sender<HealthReport>,
+    pub(super) health_report: watch::Sender<LocalFilesReport>,
     /// Held while the health report is refreshed.
     refresh_lock: Arc<Mutex<StateWriters>>,
     runner: Arc<Runner>,
@@ -44,7 +44,7 @@ impl Revisions {
         file_loader: Arc<RevisionFileLoader>,
         replica: Replica,
         runner: Arc<Runner>,
-        health_report: watch::Sender<HealthReport>,
+        health_report: watch::Sender<LocalFilesReport>,
     ) -> Self {
         let (read_sender, read_results) = mpsc::unbounded_channel();
         Self { file_loader, replica, health_report, refresh_lock: Arc::default(), runner, read_sender, read_results }

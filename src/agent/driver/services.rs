@@ -8,7 +8,7 @@ use quorate_report::metrics::Sources;
 use quorate_report::metrics::text::MetricsText;
 use quorate_report::notify::Sender;
 use quorate_run::logs::LogReader;
-use quorate_run::revisions::HealthReport;
+use quorate_run::revisions::LocalFilesReport;
 use quorate_run::state::service::ClusterState;
 use quorate_run::state::{ChangeHolds, ReplaceState, RunCredentials};
 use tokio::sync::{mpsc, watch};
@@ -32,7 +32,7 @@ pub(super) struct Services {
     pub(super) credentials: RunCredentials,
     keyring: KeyringService,
     /// The status of this agent's local task files and Terraform binary.
-    pub(super) health_report: watch::Sender<HealthReport>,
+    pub(super) health_report: watch::Sender<LocalFilesReport>,
 }
 
 impl Services {

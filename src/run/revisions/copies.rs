@@ -29,7 +29,7 @@ const QUIET_WAITS_MAX: u32 = 3;
 /// An agent's report on whether its local files and Terraform version match what the cluster stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct HealthReport {
+pub struct LocalFilesReport {
     /// The tasks whose module, variables or version constraints differ from their revision.
     pub differing: Vec<String>,
     /// The name and version of the agent's Terraform binary, if it has been looked up.
