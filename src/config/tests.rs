@@ -15,6 +15,7 @@ mod role;
 mod telemetry;
 mod typing;
 mod values;
+mod variable_text;
 mod witness;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::definition::spec::{QuotedVariables, REDACTED};
+use quorate_core::definition::spec::{QuotedVariables, REDACTED, is_arithmetic};
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
@@ -50,13 +50,13 @@ pub(super) fn variables(
         let value = match kind {
             TextKind::Expression => text.to_owned(),
             TextKind::Plain => quoted(&raw.value.0),
-            TextKind::Arithmetic if !has_type("string") => {
+            TextKind::Ambiguous if !has_type("string") => {
                 if !has_type("number") {
-                    problems.add(arithmetic_warning(name, &raw.span));
+                    problems.add(evaluation_warning(name, text, &raw.span));
                 }
                 text.to_owned()
             }
-            TextKind::Arithmetic | TextKind::PaddedNumber => {
+            TextKind::Ambiguous | TextKind::DottedName | TextKind::PaddedNumber => {
                 quoted_variables.0.insert(name.clone());
                 quoted(text)
             }
@@ -77,10 +77,11 @@ pub(crate) fn plain_variable(source: &str) -> Option<String> {
     (is_plain && quoted(&text) == source).then_some(text)
 }
 
-fn arithmetic_warning(name: &str, span: &Span) -> Diagnostic {
-    Diagnostic::warning(format!("variable `{name}` is evaluated as arithmetic, and the module gets the result"))
+fn evaluation_warning(name: &str, text: &str, span: &Span) -> Diagnostic {
+    let syntax = if is_arithmetic(text) { "arithmetic" } else { "a Terraform expression" };
+    Diagnostic::warning(format!("variable `{name}` is evaluated as {syntax}, and the module gets the result"))
         .at(span, "no local module declares it as a string or a number")
-        .help(format!("for a string, add inner quotes: {name} = \"\\\"TEXT\\\"\"; for a number, write the result"))
+        .help(format!("for a string, add inner quotes: {name} = \"\\\"TEXT\\\"\"; otherwise, write the result"))
 }
 
 /// Checks that a value from `variables` is a template or a constant.

@@ -20,13 +20,39 @@ impl PartialEq for QuotedVariables {
 impl TaskSpec {
     /// Returns the definition without the added quotes, as release 0.5.0 reads the same file. Only an edit changes it.
     #[must_use]
-    pub fn into_written_form(mut self) -> Self {
+    pub fn into_written_form(self) -> Self {
+        self.unquote_where(|_| true)
+    }
+
+    /// Returns the other definitions that earlier releases read from the same file. Up to cluster version 8, they quote
+    /// nothing. The first release with version 9 quotes only numbers and arithmetic.
+    pub fn earlier_readings(&self) -> Vec<Self> {
+        let mut readings = vec![self.clone().into_written_form(), self.clone().unquote_where(|it| !is_arithmetic(it))];
+        readings.dedup();
+        readings.retain(|reading| reading != self);
+        readings
+    }
+
+    fn unquote_where(mut self, is_selected: fn(&str) -> bool) -> Self {
         let quoted = std::mem::take(&mut self.run.quoted.0);
         if let Work::Terraform(work) = &mut self.work {
-            for (_, text) in work.variables.iter_mut().filter(|(name, _)| quoted.contains(*name)) {
-                *text = text.trim_matches('"').to_owned();
+            for (_, value) in work.variables.iter_mut().filter(|(name, _)| quoted.contains(*name)) {
+                if let Some(text) = unquote(value).filter(|text| is_selected(text)) {
+                    *value = text;
+                }
             }
         }
         self
     }
+}
+
+/// Whether a variable's text has only the characters of numbers and arithmetic operators.
+pub fn is_arithmetic(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_digit() || ".eE+-*/%() ".contains(c))
+}
+
+/// Returns the text inside added quotes, or `None` for a secret whose value was removed. Such text has no `${`, so
+/// `%%{` is the only escape that JSON lacks.
+fn unquote(value: &str) -> Option<String> {
+    serde_json::from_str(&value.replace("%%{", "%{")).ok()
 }

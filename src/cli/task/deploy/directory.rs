@@ -3,7 +3,7 @@
 //! The first pass plans or validates all tasks without changing anything. The second deploys them in dependency order.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use quorate_api::bodies::{
@@ -12,7 +12,7 @@ use quorate_api::bodies::{
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_STATES, GET_TASK_HISTORY};
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_config::task_directory;
-use quorate_core::definition::spec::Work;
+use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::revision::RevisionCause;
 use quorate_core::rollout::chain::{ChainError, Chains};
 use quorate_core::task::TaskName;
@@ -38,7 +38,7 @@ pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
         identity,
         tasks: Vec::new(),
         cluster_tasks: Vec::new(),
-        rolled_back: BTreeSet::new(),
+        rolled_back: BTreeMap::new(),
     };
     directory.tasks = match read_tasks(dir, &directory.client) {
         Ok(tasks) if tasks.is_empty() => {
@@ -49,8 +49,8 @@ pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
         Err(failure) if matches!(dir.try_exists(), Ok(false)) => return directory.fail_empty(failure),
         Err(failure) => return Err(flags.report_failure(failure)),
     };
-    let rolled_back = directory.tasks.iter().filter(|task| directory.is_rolled_back_as_written(task));
-    directory.rolled_back = rolled_back.map(|task| task.spec.name.clone()).collect_set();
+    let rolled_back = directory.tasks.iter().filter_map(|task| directory.rolled_back_reading(task));
+    directory.rolled_back = rolled_back.map(|spec| (spec.name.clone(), spec)).collect_map();
     let mut reports = directory.plan_all()?;
     directory.fetch_cluster_tasks();
     // An operator needs the list before the prompt. In a pipeline log, it comes last.
@@ -106,23 +106,25 @@ struct DirectoryDeployment<'a> {
     tasks: Vec<PackedTask>,
     /// The cluster's tasks before the second pass.
     cluster_tasks: Vec<ClusterTaskBody>,
-    /// The tasks for which [`Self::is_rolled_back_as_written`] holds.
-    rolled_back: BTreeSet<TaskName>,
+    /// The [`Self::rolled_back_reading`] of each task that has one.
+    rolled_back: BTreeMap<TaskName, TaskSpec>,
 }
 
 impl DirectoryDeployment<'_> {
-    /// Whether an earlier release deployed these same files without quoting their variables, and that deployment was
-    /// rolled back. The leader would take the quotes for an edit. Also true if the leader's response is lost.
-    fn is_rolled_back_as_written(&self, task: &PackedTask) -> bool {
+    /// Returns the definition that an earlier release deployed from these same files with fewer quoted variables, if
+    /// that deployment was rolled back. The leader would take the quotes for an edit. A lost response counts as a match.
+    fn rolled_back_reading(&self, task: &PackedTask) -> Option<TaskSpec> {
         if task.spec.run.quoted.0.is_empty() {
-            return false;
+            return None;
         }
         let history = self.client.fetch::<TaskHistory>(GET_TASK_HISTORY.with_path_param(task.spec.name.as_str()));
         if history.is_ok_and(|it| it.revisions.iter().all(|it| it.cause != RevisionCause::Rollback.as_str())) {
-            return false;
+            return None;
         }
-        let report = self.workflow(task).plan(&as_written(self.request(task, false), task));
-        matches!(report.outcome, ChangeOutcome::Skipped | ChangeOutcome::Unknown)
+        task.spec.earlier_readings().into_iter().find(|reading| {
+            let report = self.workflow(task).plan(&with_reading(self.request(task, false), reading));
+            matches!(report.outcome, ChangeOutcome::Skipped | ChangeOutcome::Unknown)
+        })
     }
 
     /// Plans each task. Returns the reports in the order of the tasks.
@@ -292,13 +294,16 @@ impl DirectoryDeployment<'_> {
         let batch =
             BatchBody { gives_outputs: provides_outputs, has_pending_dependency, directory, record_only: false };
         let request = DeployRequest { batch: Some(batch), ..task.request.clone() };
-        if self.rolled_back.contains(&task.spec.name) { as_written(request, task) } else { request }
+        match self.rolled_back.get(&task.spec.name) {
+            Some(reading) => with_reading(request, reading),
+            None => request,
+        }
     }
 }
 
-/// Removes the added quotes from a request's variables. The leader skips or rejects the result, and never applies it.
-fn as_written(mut request: DeployRequest, task: &PackedTask) -> DeployRequest {
-    if let (Some(object), Work::Terraform(work)) = (&mut request.task, task.spec.clone().into_written_form().work) {
+/// Gives a request the variables of an earlier reading. The leader skips or rejects the result, and never applies it.
+fn with_reading(mut request: DeployRequest, reading: &TaskSpec) -> DeployRequest {
+    if let (Some(object), Work::Terraform(work)) = (&mut request.task, &reading.work) {
         object.0["variables"] = json!(work.variables);
     }
     request.batch.get_or_insert_default().record_only = true;
