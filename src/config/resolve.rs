@@ -52,6 +52,7 @@ use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
 pub(super) use rollout::warn_ineffective_rollout;
 pub(super) use task::{TaskFormat, default_grace_and_timeout, resolve_task as one_task};
 pub(super) use variables::plain_variable;
+pub(super) use work::warn_undefined_providers;
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::object_context::ObjectContext;
@@ -180,6 +181,9 @@ pub(super) fn settings(
             env: run_options::run_env(raw.run_env.as_ref(), problems).unwrap_or_default(),
         },
     };
+    for (block, spec) in raw.task.iter().flat_map(|tasks| &tasks.value.0).zip(&settings.tasks) {
+        warn_undefined_providers(&block.value, spec, &settings, problems);
+    }
     Some(role::strip_for_witness(raw, settings, problems))
 }
 

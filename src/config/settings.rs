@@ -146,6 +146,12 @@ impl Settings {
     pub fn role(&self) -> AgentRole {
         self.cluster.as_ref().map_or(AgentRole::Agent, |ha| ha.cluster.role)
     }
+
+    /// Whether this agent may execute a task's runs, and so needs its provider blocks and the values of its templates.
+    pub fn may_run(&self, task: &definition::spec::TaskSpec) -> bool {
+        self.runs.executors != definition::spec::Executors::Members
+            || task.run.run_on.allows(&self.id, &self.runs.executor.labels)
+    }
 }
 
 /// Names of the environment variables that templates read.

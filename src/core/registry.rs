@@ -124,6 +124,12 @@ pub enum RegistryError {
          the leader: correct `providers`, or add the block and restart the agents"
     )]
     UndefinedAlias(TaskName, String),
+    /// A deployment adds a provider alias that the task's executors do not define.
+    #[error(
+        "task '{0}' could not run, because no `terraform_provider` {1:?} is configured on the available members that \
+         match its `run_on`: correct `providers`, or add the block and restart those agents"
+    )]
+    UndefinedExecutorAlias(TaskName, String),
     /// Another revision was submitted since the plan.
     #[error("task '{0}' has been changed or deleted since the plan: plan it again")]
     Superseded(TaskName),

@@ -108,7 +108,7 @@ pub fn start_problems(
 
 /// Returns the problems that would fail a task's runs on this machine, as far as they can be found without a server.
 pub(super) fn task_problems(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> Vec<StartProblem> {
-    let mut reasons = missing_secrets(task, settings, env);
+    let mut reasons = if settings.may_run(task) { missing_secrets(task, settings, env) } else { Vec::new() };
     reasons.extend(module_errors(task));
     // Skip a task that may run on other members, which have their own programs and directories.
     if task.run.run_on.is_default() {

@@ -1,5 +1,6 @@
 //! Deployments and rollbacks through a follower. Needs `terraform` or `tofu` on the PATH. Profile `calm`.
 
+mod aliases;
 mod checkout;
 mod idle_timeout;
 mod inspections;

@@ -237,3 +237,22 @@ fn without_a_configured_id_an_agent_uses_the_id_from_its_data_directory() {
     agent.wait_log("using the ID from the data directory, a1");
     assert!(agent.stop().success());
 }
+
+#[test]
+fn only_an_agent_that_may_run_a_task_needs_its_secret_files() {
+    let sandbox = Sandbox::new();
+    for (executor, is_reported) in [("here", true), ("elsewhere", false)] {
+        let config = format!(
+            r#"id = "here"
+            high_availability {{ cluster {{ executors = "members" gossip {{ bind = "127.0.0.1:{}" }} }} }}
+            task {{
+              name = "t" command = ["true"] run_on {{ ids = ["{executor}"] }}
+              run_env {{ set = {{ TOKEN = file("site-token") }} }}
+            }}"#,
+            test_support::free_port()
+        );
+        sandbox.file("a.hcl", config);
+        let out = sandbox.command(&["config", "check", "-config-file", "a.hcl"]).output().unwrap();
+        assert_eq!(test_support::stdout(&out).contains("cannot run"), is_reported, "{out:?}");
+    }
+}

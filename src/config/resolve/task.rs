@@ -91,7 +91,7 @@ pub(crate) fn resolve_task(
         super::inventory::check_names(task, inventory_names, problems);
     }
     service::apply_services_list(task, raw, &mut condition, &mut inputs, problems);
-    let (work, quoted) = work::work(block, format, &context.terraform, config_context, problems);
+    let (work, quoted) = work::work(block, format, config_context, problems);
     let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
     let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);

@@ -1,11 +1,12 @@
 //! The work of a task: a command, or a Terraform module with its inputs.
 
-use quorate_core::definition::spec::{QuotedVariables, TerraformWork, Work};
+use quorate_core::definition::spec::{QuotedVariables, TaskSpec, TerraformWork, Work};
 
 use super::{ConfigContext, TaskFormat, non_empty, variables};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawTask;
 use crate::read::{Spanned, closest_match};
+use crate::settings::Settings;
 use crate::span::Span;
 use crate::tree::{Kind, Value};
 
@@ -13,7 +14,6 @@ use crate::tree::{Kind, Value};
 pub(super) fn work(
     block: &Spanned<RawTask>,
     format: TaskFormat,
-    terraform: &quorate_terraform::Settings,
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
 ) -> (Work, QuotedVariables) {
@@ -44,7 +44,7 @@ pub(super) fn work(
         return (Work::Command { argv: argv(&command.value, config_context, problems) }, QuotedVariables::default());
     }
     let providers = task.providers.iter().flat_map(|list| &list.value);
-    check_providers(providers.clone(), terraform, problems);
+    check_providers(providers.clone(), problems);
     let providers = providers.map(|it| it.value.clone()).collect();
     let module = module.map(|module| self::module(module, config_context, problems)).unwrap_or_default();
     let version = task.version.as_ref().map(|it| it.value.clone()).unwrap_or_default();
@@ -135,13 +135,7 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
     path.display().to_string()
 }
 
-fn check_providers<'a>(
-    task_providers: impl Iterator<Item = &'a Spanned<String>>,
-    terraform: &quorate_terraform::Settings,
-    problems: &mut Diagnostics,
-) {
-    let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
-    let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+fn check_providers<'a>(task_providers: impl Iterator<Item = &'a Spanned<String>>, problems: &mut Diagnostics) {
     let mut seen_providers: Vec<(&str, &Span)> = Vec::new();
     for provider in task_providers {
         let name = provider.value.split('.').next().unwrap_or_default();
@@ -151,6 +145,23 @@ fn check_providers<'a>(
             problems.add(diagnostic.at(first, format!("{name} is used here already")));
         }
         seen_providers.push((name, &provider.span));
+    }
+}
+
+/// Warns about the providers without a block, if this agent may run the task.
+pub(crate) fn warn_undefined_providers(
+    task: &RawTask,
+    spec: &TaskSpec,
+    settings: &Settings,
+    problems: &mut Diagnostics,
+) {
+    if spec.module().is_none() || !settings.may_run(spec) {
+        return;
+    }
+    let terraform = &settings.api.object_context.terraform;
+    let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
+    let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+    for provider in task.providers.iter().flat_map(|list| &list.value) {
         if !ids.contains(&provider.value.as_str()) {
             let warning =
                 Diagnostic::agent_warning(format!("no `terraform_provider` {:?} is configured", provider.value))

@@ -120,3 +120,27 @@ fn settings_without_effect_are_reported() {
         assert!(found.iter().any(|finding| finding.contains(&said)), "{name}: {found:?}");
     }
 }
+
+#[test]
+fn only_an_agent_that_may_run_a_task_warns_about_a_missing_provider_block() {
+    use crate::task_warnings::{for_configured, for_sent, for_status};
+
+    for (executors, run_on, warns) in [
+        ("members", r#"ids = ["b"]"#, false),
+        ("members", r#"labels = { site = "ams" }"#, false),
+        ("members", r#"ids = ["a", "b"]"#, true),
+        ("members", r#"labels = { site = "fra" }"#, true),
+        ("members", "spread = true", true),
+        ("leader", r#"ids = ["b"]"#, true),
+    ] {
+        let settings = good(&format!(
+            r#"id = "a" labels = {{ site = "fra" }}
+            high_availability {{ cluster {{ executors = "{executors}" gossip {{}} }} }}
+            task {{ name = "t" module = "org/m/fw" providers = ["fw.edge"] run_on {{ {run_on} }} }}"#
+        ));
+        let spec = &settings.tasks[0];
+        for warnings in [for_configured("t", &settings), for_sent(spec, &settings), for_status(spec, &settings)] {
+            assert_eq!(warnings.concat().contains("fw.edge"), warns, "{executors}, {run_on}: {warnings:?}");
+        }
+    }
+}

@@ -4,6 +4,7 @@
 //! is still valid. The revision is then stored, and the next apply uses the plan that the operator saw. Only the
 //! revision survives a failover.
 
+pub(super) mod aliases;
 mod batch;
 mod report;
 
@@ -63,7 +64,7 @@ pub(super) fn plan(
     if let Some(progress) = batch::skip_response(&submission, options, cx.state)? {
         return Ok(progress);
     }
-    submission.check_new_aliases()?;
+    aliases::check(&submission, task, cx.state)?;
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;

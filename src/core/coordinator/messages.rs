@@ -353,9 +353,10 @@ impl From<RegistryError> for ChangeError {
         match error {
             RegistryError::Exists(task) => Self::Exists(task),
             RegistryError::Unknown(task) => Self::Unknown(task),
-            RegistryError::NotInFiles(_) | RegistryError::NoRevision(_) | RegistryError::UndefinedAlias(..) => {
-                Self::Invalid(error.to_string())
-            }
+            RegistryError::NotInFiles(_)
+            | RegistryError::NoRevision(_)
+            | RegistryError::UndefinedAlias(..)
+            | RegistryError::UndefinedExecutorAlias(..) => Self::Invalid(error.to_string()),
             RegistryError::MissingValue(..) | RegistryError::Superseded(_) => Self::Conflict(error.to_string()),
         }
     }

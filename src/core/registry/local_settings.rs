@@ -36,6 +36,11 @@ pub struct Providers {
 }
 
 impl Providers {
+    /// Returns why an executor without this block rejects a run. Leaders of other releases recognize the wording.
+    pub fn missing_block_reason(id: &str) -> String {
+        format!("its configuration has no terraform_provider {id:?}")
+    }
+
     /// Returns the providers that this task uses.
     #[must_use]
     pub fn used_by(&self, spec: &TaskSpec) -> Self {

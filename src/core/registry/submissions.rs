@@ -76,17 +76,13 @@ impl Submission {
         self.base.latest()
     }
 
-    /// Checks that the leader defines each provider alias that a deployment adds. Without its block, the provider would
-    /// apply to its default target.
-    pub fn check_new_aliases(&self) -> Result<(), RegistryError> {
-        if matches!(self.source, Source::Rollback(_) | Source::Upgrade) {
-            return Ok(());
-        }
-        let is_new =
-            |id: &String| self.base.desired().is_none_or(|base| base.spec.provider_aliases().all(|it| it != id));
-        let undefined =
-            self.spec.provider_aliases().find(|id| !self.revision.providers.blocks.contains(*id) && is_new(id));
-        undefined.map_or(Ok(()), |id| Err(RegistryError::UndefinedAlias(self.spec.name.clone(), id.clone())))
+    /// Returns the provider aliases that a deployment adds and the leader does not define.
+    pub(crate) fn new_unknown_aliases(&self) -> impl Iterator<Item = &String> {
+        let is_new = |id: &&String| {
+            !matches!(self.source, Source::Rollback(_) | Source::Upgrade)
+                && self.base.desired().is_none_or(|base| base.spec.provider_aliases().all(|it| it != *id))
+        };
+        self.spec.provider_aliases().filter(is_new).filter(|id| !self.revision.providers.blocks.contains(*id))
     }
 
     /// Whether the module is read from the leader's disk instead of being uploaded.

@@ -430,7 +430,14 @@ impl Assigner {
     pub(super) fn remove_task(&mut self, task: &str) {
         self.last_executors.remove(task);
         self.end_affinity_wait(task);
+        self.forget_rejections(task);
+    }
+
+    /// Resets the rejection backoff of all members for this task.
+    pub(super) fn forget_rejections(&mut self, task: &str) {
+        let count = self.rejections.len();
         self.rejections.retain(|(name, _), _| name != task);
+        self.has_changed |= self.rejections.len() != count;
     }
 
     /// Prunes the tasks that no longer exist.

@@ -8,6 +8,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::definition::{Data, Fingerprint, Query};
 use quorate_core::extensible::is_default;
+use quorate_core::registry::Providers;
 use quorate_core::rollout::OutputsByTask;
 use quorate_core::task::{ExecutorOptions, Inputs, RunId, RunKind, StartAttempt, TaskName, Trigger};
 use quorate_core::workspace::Workspace;
@@ -96,7 +97,7 @@ impl StartRecord {
         if let Work::Terraform(work) = &spec.work {
             let has_provider = |id: &String| terraform.providers.iter().any(|provider| provider.id() == *id);
             if let Some(missing_provider) = work.providers.iter().find(|id| !has_provider(id)) {
-                return Err(format!("its configuration has no terraform_provider {missing_provider:?}"));
+                return Err(Providers::missing_block_reason(missing_provider));
             }
         }
         let (trigger, kind) = match Trigger::parse(&self.trigger) {

@@ -36,6 +36,13 @@ impl ExecutorHandler<'_> {
         self.task_states.request_scheduling();
     }
 
+    /// Lets the members that rejected a task's run receive its next one without a backoff.
+    pub(crate) fn forget_rejections(&mut self, task: &str) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.forget_rejections(task);
+        self.task_states.request_scheduling();
+    }
+
     /// Sets whether a member is drained. A drained member finishes its runs and gets no new ones.
     pub(crate) fn drain(&mut self, member: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };

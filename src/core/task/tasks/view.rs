@@ -12,6 +12,7 @@ use crate::definition::spec::Guards;
 use crate::definition::{Query, TaskSpec};
 use crate::hold::Hold;
 use crate::rollout::{ClosedWindow, Outputs};
+use crate::task::assigner::NoExecutor;
 use crate::task::gate::Gate;
 use crate::task::holds::Holds;
 use crate::task::report::ActiveRun;
@@ -277,6 +278,19 @@ impl<'a> TasksView<'a> {
     /// The members that execute runs or are drained, sorted by ID. Empty without delegation.
     pub(crate) fn executors(self) -> Vec<ExecutorView> {
         self.scheduler.assigner().map(ExecutorView::all).unwrap_or_default()
+    }
+
+    /// Whether this agent may execute the task's runs.
+    pub(crate) fn may_run_locally(self, spec: &TaskSpec) -> bool {
+        self.scheduler.assigner().is_none_or(|it| it.may_run_locally(&spec.run.run_on))
+    }
+
+    /// Returns the first member's reason, if all of a task's executors recently rejected a run with this name.
+    pub(crate) fn rejection_by_all(self, run_name: &str, spec: &TaskSpec, now: Duration) -> Option<String> {
+        match self.scheduler.assigner()?.find_for_plan(run_name, &spec.run.run_on, now) {
+            Err(NoExecutor::Rejected(reason)) => Some(reason),
+            _ => None,
+        }
     }
 
     /// Whether a member other than this one is eligible to run the task.
