@@ -1,22 +1,29 @@
-"""Three agents on separate machines that keep a real HAProxy in sync with a real Consul.
+"""Agents on separate machines that keep a real HAProxy in sync with a real Consul.
 
-A machine is a network namespace. The caller provides fresh network and PID namespaces, whose teardown stops all processes.
+A machine is a network namespace and a cgroup. A site runs under `supervisor`, which stops all its processes.
 """
 
 import contextlib
+import json
 import os
 import signal
 import socket
 import subprocess
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from .harness import Agent, Api, Response, membership, until
+from .cgroup import Cgroup
+from .harness import Agent, Api, Block, Response, attempt, membership, until
 from .isolated import run, start
 
+MACHINES = ("a1", "a2", "a3")
+TASK = "balancer"
 HUB = "10.0.0.254"
 HAPROXY_PORT = 9999
+# The seconds in which new agents prepare the task and finish their delayed writes, which take about 30 s.
+WARM_UP = 45
 HAPROXY = f"""
 global
     maxconn 50
@@ -32,13 +39,13 @@ frontend web
 backend web
     balance roundrobin
 """
-# Works for two seconds, then sets HAProxy's servers over the network. Like a provider, it finishes its step after SIGINT.
+# Works for STEPS x 0.2 s, then sets HAProxy's servers over the network. Like a provider, it finishes its step after SIGINT.
 # It sleeps in small steps, so that a pause does not count as work.
 APPLY = f"""#!/bin/bash
 trap '' INT
 wanted=$(cat)
 basename "$HOME" >>"$HOME/../applies"
-for _ in {{1..10}}; do sleep 0.2; done
+for _ in {{1..STEPS}}; do sleep 0.2; done
 for n in 1 2 3; do
     if [[ $wanted = *web-$n* ]]; then
         commands+="add server web/web-$n 127.0.0.1:800$n; enable server web/web-$n; "
@@ -64,8 +71,11 @@ poll = partial(until, pause=0.2, limit=120)
 class Machine:
     """The network namespace of one agent, its guardian and its runs."""
 
-    def __init__(self, number: int) -> None:
-        self.name, self.address = f"a{number}", f"10.0.0.{number}"
+    def __init__(self, work: Path, name: str) -> None:
+        self.name, self.address = name, f"10.0.0.{MACHINES.index(name) + 1}"
+        self.cgroup, self.has_power = Cgroup(work, name), True
+        # The configuration that only this machine's agent has.
+        self.settings: Block = {}
         holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"]).pid
         self.network = Path(f"/proc/{holder}/ns/net")
         poll("a network namespace", lambda: not self.network.samefile("/proc/self/ns/net"), pause=0.01)
@@ -78,7 +88,8 @@ class Machine:
 
     def start_agent(self, work: Path, config: dict[str, Any]) -> None:
         env = {"PATH": os.environ["PATH"], "HOME": str(work / self.name), "CHECKPOINT_DISABLE": "1"}
-        self.agent = Agent("quorate", work / self.name, config, f"{self.address}:8558", self.enter, env=env)
+        config, wrapper = config | self.settings, self.cgroup.wrapper() + self.enter
+        self.agent = Agent("quorate", work / self.name, config, f"{self.address}:8558", wrapper, env=env)
         self.agent.timeout = 10
 
     def processes(self) -> set[int]:
@@ -100,6 +111,20 @@ class Machine:
             self.paused |= running
         self.disconnect()
 
+    def power_off(self) -> None:
+        """The other machines are not notified."""
+        self.pause()
+        send(self.paused, signal.SIGKILL)
+        self.has_power = False
+
+    def is_running(self) -> bool:
+        return self.has_power and self.agent.process.poll() is None
+
+    def add_rule(self, hook: str, rule: str) -> None:
+        """Adds an nftables rule for its `input` or `output`."""
+        chain = f"add table site; add chain site {hook} {{ type filter hook {hook} priority 0; }}"
+        run(*self.enter, "nft", f"{chain}; add rule site {hook} {rule}")
+
     def heal(self) -> None:
         run("ip", "link", "set", self.name, "master", "site")
         send(self.paused, signal.SIGCONT)
@@ -115,35 +140,61 @@ def send(processes: set[int], number: int) -> None:
 class Site:
     """The machines, Consul and HAProxy. The service `web` starts with the instances `web-1` and `web-2`."""
 
-    def __init__(self, work: Path) -> None:
+    def __init__(self, work: Path, machines: int = 3, apply_seconds: int = 2) -> None:
         self.work = work
         self.instances: set[str] = set()
         run("ip", "link", "add", "site", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "addr", "add", f"{HUB}/24", "dev", "site")
-        self.machines = {machine.name: machine for machine in map(Machine, (1, 2, 3))}
+        self.machines = {name: Machine(work, name) for name in MACHINES[:machines]}
+        apply = APPLY.replace("STEPS", str(apply_seconds * 5))
         (work / "module").mkdir()
-        for name, text in {"haproxy.cfg": HAPROXY, "apply": APPLY, "module/main.tf": MODULE, "applies": ""}.items():
+        for name, text in {"haproxy.cfg": HAPROXY, "apply": apply, "module/main.tf": MODULE, "applies": ""}.items():
             (work / name).write_text(text)
         (work / "apply").chmod(0o755)
         start(work, "haproxy", "-f", f"{work}/haproxy.cfg")
         start(work, "consul", "agent", "-dev", f"-client={HUB}", "-log-level=warn", "-hcl=disable_update_check=true")
         poll("Consul starts", lambda: self.register("web-1") and self.register("web-2"))
 
-    def start_agents(self, task: dict[str, Any], profile: str, executors: str) -> None:
-        seeds = [f"{machine.address}:8559" for machine in self.machines.values()]
-        key = run("quorate", "keygen").strip()
-        for machine, seed in zip(self.machines.values(), seeds, strict=True):
-            config = membership(seed, seeds, {"executors": executors}, profile=profile, encrypt=key) | {
-                "insecure": True,
-                "buffer_period": {"enabled": False},
-                "consul": {"address": f"{HUB}:8500", "service_registration": {"enabled": False}},
-                "task": [task | {"name": "balancer", "condition": {"services": {"names": ["web"]}}}],
-            }
-            machine.start_agent(self.work, config)
+    def task(self, kind: str, grace: str | None) -> Block:
+        """The settings of a `module` or `command` task that updates HAProxy."""
+        task: Block = {"module": f"{self.work}/module"} if kind == "module" else {"command": [f"{self.work}/apply"]}
+        return task | ({"grace": grace} if grace else {})
 
-    def register(self, instance: str) -> Response:
+    def start_agents(self, task: dict[str, Any], profile: str, executors: str, more: Block | None = None) -> None:
+        """A single machine runs without a cluster. `more` has further blocks, which may include tasks."""
+        seeds = [f"{machine.address}:8559" for machine in self.machines.values()]
+        key, more = run("quorate", "keygen").strip(), more or {}
+        config = more | {
+            "insecure": True,
+            "buffer_period": {"enabled": False},
+            "consul": {"address": f"{HUB}:8500", "service_registration": {"enabled": False}},
+            "task": [task | {"name": TASK, "condition": {"services": {"names": ["web"]}}}, *more.get("task", [])],
+        }
+        for machine, seed in zip(self.machines.values(), seeds, strict=True):
+            cluster = membership(seed, seeds, {"executors": executors}, profile=profile, encrypt=key)
+            machine.start_agent(self.work, config | cluster if seeds[1:] else config)
+
+    def settle(self) -> None:
+        """Waits for the end of the startup work, which would reveal faults that an idle agent misses."""
+        poll("the site is healthy", self.is_healthy)
+        time.sleep(WARM_UP)
+        poll("the site is still healthy", self.is_healthy)
+
+    def is_healthy(self) -> bool:
+        """Whether a1 is the leader, all agents report the full failure tolerance, and the task is idle and in sync."""
+        for machine in self.machines.values():
+            machine.agent.check_running()
+            view = machine.agent.get("/v1/cluster")
+            if view["leader"] != "a1" or view["health"]["failure_tolerance"] != len(self.machines) // 2:
+                return False
+        task = self.machines["a1"].agent.tasks().get(TASK, {})
+        is_in_sync = task.get("sync", {}).get("state") == "in-sync"
+        return is_in_sync and task["activity"]["state"] == "idle" and self.is_device_right()
+
+    def register(self, instance: str, meta: dict[str, str] | None = None) -> Response:
         self.instances.add(instance)
-        return consul("register", {"Node": instance, "Address": HUB, "Service": {"Service": "web", "ID": instance}})
+        service = {"Service": "web", "ID": instance, "Meta": meta}
+        return consul("register", {"Node": instance, "Address": HUB, "Service": service})
 
     def deregister(self, instance: str) -> Response:
         self.instances.remove(instance)
@@ -159,6 +210,14 @@ class Site:
             connection.sendall(b"show servers state web\n")
             rows = [line.split() for line in connection.makefile()]
         return {row[3] for row in rows if row[1:2] == ["web"] and row[6] == "0"} == self.instances
+
+
+def device_target(work: Path) -> Block:
+    """The settings of a `target` that checks HAProxy. Empty if the binary rejects `check`."""
+    target, file = {"check": f"{HUB}:{HAPROXY_PORT}"}, work / "target.json"
+    task = {"name": TASK, "command": ["true"], "targets": ["haproxy"]}
+    file.write_text(json.dumps({"target": {"haproxy": target}, "task": [task]}))
+    return target if attempt("env", "-C", work, "quorate", "config", "check", "-config-file", file)[0] else {}
 
 
 def consul(action: str, body: object) -> Response:

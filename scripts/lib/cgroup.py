@@ -1,0 +1,56 @@
+"""The cgroup of one simulated machine, which limits its processes and counts their CPU time."""
+
+import os
+from pathlib import Path
+
+from .harness import fail, until
+
+ROOT = Path("/sys/fs/cgroup")
+
+
+def parents() -> list[Path]:
+    """Where new cgroups go: in the v2 hierarchy, and in the v1 hierarchy of `pids` if there is one."""
+    rows = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
+    own = {controller: Path(path.lstrip("/")) for _, controller, path in rows}
+    if (ROOT / "cgroup.controllers").exists():
+        # A v2 cgroup that contains processes cannot pass controllers on to its children.
+        return [ROOT / own[""].parent]
+    return [ROOT / folder / own[name] for folder, name in [("unified", ""), ("pids", "pids")] if name in own]
+
+
+class Cgroup:
+    """Also contains the cgroups of the guardian, whose names would collide between PID namespaces."""
+
+    def __init__(self, work: Path, machine: str) -> None:
+        self.folders = [parent / f"{work.name}-{machine}" for parent in parents()]
+
+    def create(self) -> None:
+        for folder in self.folders:
+            folder.mkdir()
+
+    def remove(self) -> None:
+        """Waits for killed processes to exit."""
+
+        def is_removed() -> bool:
+            for folder in self.folders:
+                for path, _, _ in os.walk(folder, topdown=False):
+                    Path(path).rmdir()
+            return True
+
+        until(f"{self.folders} are empty", is_removed, limit=60)
+
+    def wrapper(self) -> list[str]:
+        """A command that runs its arguments in this cgroup."""
+        enter = ["sh", "-c", 'echo 0 >"$0/cgroup.procs" && exec "$@"']
+        return [word for folder in self.folders for word in [*enter, str(folder)]]
+
+    def file(self, name: str) -> Path:
+        found = [folder / name for folder in self.folders if (folder / name).exists()]
+        return found[0] if found else fail(f"this machine's cgroups have no {name}")
+
+    def forbid_new_processes(self) -> None:
+        self.file("pids.max").write_text("0")
+
+    def cpu_seconds(self) -> float:
+        """Includes the processes that have exited."""
+        return int(self.file("cpu.stat").read_text().split("usage_usec")[1].split()[0]) / 1e6
