@@ -275,7 +275,7 @@ pub enum Body {
         /// Echoed in the response.
         round: Round,
     },
-    /// Urgent: a positive response to [`Body::PreClaim`].
+    /// Urgent: a positive response to [`Body::PreClaim`], or to a repeated [`Body::Claim`] whose promise is not on disk yet.
     PreGrant {
         /// Echoed from the request.
         epoch: Epoch,

@@ -3,7 +3,7 @@
 //!
 //! The fields `why`, `by` and `to` are deprecated names of `reason` and `member`. They stay in the lines that had them.
 
-use quorate_cluster::Event;
+use quorate_cluster::{DiskFault, Event};
 use quorate_proto::MemberId;
 use tracing::{debug, error, info, warn};
 
@@ -69,10 +69,22 @@ pub(super) fn log(event: &Event) {
         | Event::ImplausibleNumber { text: None, .. } => {}
         Event::ImplausibleNumber { from, number, text: Some(text) } => warn!(member = %from, number, "{text}"),
         Event::TombstonesCollected { keys } => info!(keys, "garbage-collected old tombstones"),
-        Event::DiskFull { reason } => {
+        Event::DiskFailed(DiskFault::Full(reason)) => {
             error!("{reason}: this agent cannot vote or become the leader until the disk has free space");
         }
-        Event::DiskOk => info!("the disk has free space again: this agent can vote and become the leader"),
+        Event::DiskFailed(fault) => {
+            error!("{fault}: this agent cannot vote or become the leader until a write succeeds");
+        }
+        Event::DiskRecovered(fault) => {
+            let change = if matches!(fault, DiskFault::Full(_)) { "has free space" } else { "stores writes" };
+            info!("the disk {change} again: this agent can vote and become the leader");
+        }
+        Event::DiskSpeedChanged { is_slow: true, latency } => {
+            warn!(
+                "the disk is slow: a write to the data directory took {latency:.1?}, so runs and elections take longer"
+            );
+        }
+        Event::DiskSpeedChanged { is_slow: false, .. } => info!("the disk is fast again"),
         Event::ReplicationFaultDetected { id, text } => warn!(member = %id, "{text}"),
         Event::ReplicationFaultCleared { id } => info!(member = %id, "the replication fault has cleared"),
         Event::NoPeerResponse { advice } => warn!("{advice}"),

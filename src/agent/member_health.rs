@@ -65,6 +65,9 @@ pub struct MemberHealth {
     /// A problem with the agent's Consul service registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registration_warning: Option<String>,
+    /// Whether the agent's disk finishes its writes, but slowly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub slow_disk: bool,
     /// The binary's commit. Absent if unknown, or on older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -225,6 +228,7 @@ impl MemberHealthService {
             notify: Some(self.notify_blocks.clone()),
             certificate_expiry: self.metrics.api_certificate().map(|validity| validity.not_after),
             registration_warning: self.registration_warning.borrow().clone(),
+            slow_disk: self.views.borrow().has_slow_disk,
             commit: quorate_base::build_commit::current().map(str::to_owned),
             health_report: self.health_report.borrow().clone(),
         }

@@ -293,10 +293,18 @@ impl Autopilot {
         if requests_readiness && context.is_leader() {
             return self.handle_readiness_result(context, leadership.check_readiness(&context.local_voter(), now));
         }
-        let Some(leader) = leadership.leader().and_then(|id| context.peers.get(id)) else { return };
-        if !leader.has_autopilot() || !context.is_enabled() {
-            return self.handle_readiness_result(context, Ok(()));
-        }
+        let recipients = match leadership.leader().and_then(|id| context.peers.get(id)) {
+            Some(leader) if !leader.has_autopilot() || !context.is_enabled() => {
+                return self.handle_readiness_result(context, Ok(()));
+            }
+            Some(leader) => vec![leader],
+            // A voter that cannot store the epoch follows no leader. Only the leader reads the report.
+            None if leadership.has_disk_fault() => {
+                let voters = context.replication_peers(false).into_iter().map(|(_, peer)| peer);
+                voters.filter(|peer| peer.has_autopilot()).collect()
+            }
+            None => return,
+        };
         let is_urgent = requests_readiness || self.current_reply().is_none();
         let is_probing = self.is_next_in_line(context) || context.is_voter();
         let reaches_voters = is_probing && self.unreached_voter(context).is_none();
@@ -312,10 +320,10 @@ impl Autopilot {
             new_for_ms: u32::try_from(self.new_until.saturating_sub(now.mono).as_millis()).unwrap_or(u32::MAX),
             requests_readiness,
             reaches_voters,
-            disk_full: leadership.disk_full().is_some(),
+            disk_full: leadership.has_disk_fault(),
             unreachable: self.probes.failed().map(|(id, protocol)| (id.clone(), protocol)).collect(),
         };
-        self.outbox.push((leader.addr, AutopilotMessage::Member(report)));
+        self.outbox.extend(recipients.iter().map(|peer| (peer.addr, AutopilotMessage::Member(report.clone()))));
     }
 
     /// Returns the report interval. Only probing members can find faults, so the others may report rarely.
@@ -364,7 +372,8 @@ impl Autopilot {
         let (local_id, voters) = (context.local_voter().id, context.leadership.voters());
         let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
         let network_faults = self.probes.failed().map(|(id, protocol)| (id, Cause::Network(protocol)));
-        let storage_faults = self.stalled_members(context.now).map(|id| (id, Cause::Storage));
+        let without_epoch = context.leadership.voters_without_epoch(context.now);
+        let storage_faults = self.stalled_members(context.now).chain(&without_epoch).map(|id| (id, Cause::Storage));
         let local_faults = network_faults.chain(storage_faults).map(|(id, cause)| Fault {
             member: id.clone(),
             peer: local_id.clone(),

@@ -30,6 +30,7 @@ pub(super) struct MemberViewInputs {
 impl Cluster {
     /// Queues the outputs of both state machines, passes the membership to leadership, and updates the view.
     pub(super) fn process_outputs(&mut self, now: Now) {
+        self.leadership.probe_idle_disk(now);
         // An output of one state machine can cause outputs of the other (a release notifies membership that a process
         // exited), so repeat until both are drained.
         let mut is_drained = false;
@@ -364,6 +365,7 @@ impl Cluster {
             no_data_advice: self.no_data_advice(now),
             readiness_obstacle: None,
             replication_faults: self.autopilot.faults().to_vec(),
+            has_slow_disk: self.leadership.has_slow_disk(),
             lower_id_explanation: self.autopilot.lower_id_explanation().cloned(),
         };
         new_view.readiness_obstacle = self.autopilot.check_gate(&new_view, &self.leadership);

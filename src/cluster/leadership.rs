@@ -61,6 +61,7 @@ pub use self::election::release::{DeathNotification, ReleasedEpochs};
 use self::election::{Election, Grant, RejectionMessage, consul_witness};
 pub use self::leading::transfer::Postponement;
 use self::leading::{LeadershipTerm, RenewalAck};
+pub use self::node::disk::DISK_TIMEOUT;
 pub use self::node::leaderships::PastLeaders;
 pub use self::node::outputs::Output;
 pub use self::node::peer::{Assessment, Peer};
@@ -74,7 +75,7 @@ use super::Now;
 use super::clock::earliest;
 use super::consul_witness::WitnessResponse;
 use super::durable::Durable;
-use super::output::{Event, Ticket, WriteId};
+use super::output::{DiskFault, Event, Ticket, WriteId};
 use super::settings::Settings;
 use crate::RunId;
 use crate::RunSuccess;
@@ -269,7 +270,7 @@ impl Leadership {
     /// Resumes the steps that were waiting for this ticket's changes to be persisted.
     pub fn handle_persisted(&mut self, ticket: Ticket, now: Now) {
         let Self { node, election, bootstrap, .. } = self;
-        for step in node.disk.finish_write(ticket) {
+        for step in node.disk.finish_write(ticket, &mut node.outputs, now) {
             match node.run_step(step) {
                 Some(AfterPersist::Grant { to, claimant, epoch, round, requested_lease }) => {
                     election.send_grant(node, to, &claimant, (epoch, round), requested_lease, now);
@@ -309,18 +310,24 @@ impl Leadership {
         self.advance(now);
     }
 
-    /// Handles a full disk, with a human-readable reason. In-progress writes remain pending.
-    pub fn handle_disk_full(&mut self, reason: &str, now: Now) {
-        if self.node.disk.mark_full(reason, &mut self.node.outputs) {
-            self.election.handle_disk_full(&mut self.node, now);
-            self.advance(now);
-        }
+    /// Handles a disk that rejects writes. In-progress writes remain pending.
+    pub fn handle_disk_fault(&mut self, fault: DiskFault, now: Now) {
+        self.election.handle_disk_fault(&mut self.node, fault, now);
+        self.advance(now);
     }
 
-    /// Records that the disk has free space again, and that the pending writes are persisted.
+    /// Records that the disk accepts writes again.
     pub fn handle_disk_ok(&mut self, now: Now) {
-        self.node.disk.clear_full(&mut self.node.outputs, now);
+        self.node.disk.clear_fault(&mut self.node.outputs, now);
         self.advance(now);
+    }
+
+    /// Requests a probe if this voter's disk has been idle, so that a fault shows before its vote is needed.
+    pub(crate) fn probe_idle_disk(&mut self, now: Now) {
+        if self.node.disk.needs_probe(now) && self.node.is_voter() {
+            let ticket = self.node.disk.begin_probe(now);
+            self.node.outputs.push(Output::Persist { ticket, changes: Vec::new() });
+        }
     }
 
     /// Handles an expired `poll_timeout` deadline. Spurious calls are harmless.
@@ -430,6 +437,13 @@ impl Leadership {
     /// `runs_ended` once all runs have exited.
     pub fn end_lease(&mut self, reason: &str, now: Now) {
         self.election.end_lease(&mut self.node, reason, now);
+        self.advance(now);
+    }
+
+    /// Steps down without waiting for runs, and lets another agent claim first. Call `runs_ended` once all runs have
+    /// exited.
+    pub fn resign(&mut self, reason: &str, now: Now) {
+        self.election.resign(&mut self.node, reason, now);
         self.advance(now);
     }
 

@@ -51,7 +51,7 @@ use leadership::{Leadership, PastLeaders, Peer, Postponement, ReleasedEpochs, Re
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
-pub use output::{Event, Output, RunSuccess, Ticket, WriteId};
+pub use output::{DiskFault, Event, Output, RunSuccess, Ticket, WriteId};
 pub use run_id::RunId;
 pub use settings::Settings;
 pub use version::{ClusterVersion, Feature};
@@ -257,13 +257,13 @@ impl Cluster {
         self.process_outputs(now);
     }
 
-    /// Handles a full disk. Requested changes remain pending.
-    pub fn handle_disk_full(&mut self, reason: &str, now: Now) {
-        self.leadership.handle_disk_full(reason, now);
+    /// Handles a disk that rejects writes. Requested changes remain pending.
+    pub fn handle_disk_fault(&mut self, fault: DiskFault, now: Now) {
+        self.leadership.handle_disk_fault(fault, now);
         self.process_outputs(now);
     }
 
-    /// Records that the disk has free space again.
+    /// Records that the disk accepts writes again.
     pub fn handle_disk_ok(&mut self, now: Now) {
         self.leadership.handle_disk_ok(now);
         self.process_outputs(now);
@@ -331,6 +331,12 @@ impl Cluster {
     /// Gives up the lease permanently, while runs may still be terminating.
     pub fn end_lease(&mut self, reason: &str, now: Now) {
         self.leadership.end_lease(reason, now);
+        self.process_outputs(now);
+    }
+
+    /// Steps down without waiting for runs, and lets another agent claim first.
+    pub fn resign(&mut self, reason: &str, now: Now) {
+        self.leadership.resign(reason, now);
         self.process_outputs(now);
     }
 

@@ -39,8 +39,9 @@ pub enum Output {
         plaintext: Vec<u8>,
     },
     /// Write all changes in one transaction, fsync, then call `handle_persisted(ticket)`. The core emits nothing that
-    /// depends on them before that (R2). While the disk is full, the write waits (`handle_disk_full`). On any other
-    /// failure, stop the process (R6).
+    /// depends on them before that (R2). While the disk is full, the write waits (`handle_disk_fault`). On any other
+    /// failure, stop the process (R6). Without changes, this is a *probe*: sync a small write that is not a transaction,
+    /// and wait after any failure.
     Persist {
         /// The request ID.
         ticket: Ticket,
@@ -245,13 +246,17 @@ pub enum Event {
         /// The number of collected tombstones.
         keys: usize,
     },
-    /// The disk is full, so this agent cannot vote or be the leader until there is free space.
-    DiskFull {
-        /// A human-readable description of the disk and the missing space.
-        reason: String,
+    /// The disk stores no writes, so this agent cannot vote or become the leader.
+    DiskFailed(DiskFault),
+    /// The disk stores writes again after this fault.
+    DiskRecovered(DiskFault),
+    /// Writes have become slow, or fast again.
+    DiskSpeedChanged {
+        /// Whether writes are slow now.
+        is_slow: bool,
+        /// How long the last write took.
+        latency: Duration,
     },
-    /// The disk has free space again.
-    DiskOk,
     /// A live member cannot replicate.
     ReplicationFaultDetected {
         /// The member that is probably at fault.
@@ -293,4 +298,29 @@ pub enum Event {
         /// A human-readable description.
         text: String,
     },
+}
+
+/// Why the local disk stores no writes.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum DiskFault {
+    /// The disk is full. Contains a description of the disk and the missing space.
+    #[error("{0}")]
+    Full(String),
+    /// A probe failed with this error, for example because the file system is read-only.
+    #[error("the data directory is not writable: {0}")]
+    Unwritable(String),
+    /// No pending write has finished for this long.
+    #[error("the disk containing the data directory has finished no write for {0:?}")]
+    Hung(Duration),
+}
+
+impl DiskFault {
+    /// Describes the fault without details, as a phrase that follows the agent's name.
+    pub fn summary(&self) -> &'static str {
+        match self {
+            Self::Full(_) => "has a full disk",
+            Self::Unwritable(_) => "cannot write to its disk",
+            Self::Hung(_) => "has an unresponsive disk",
+        }
+    }
 }

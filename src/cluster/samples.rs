@@ -50,6 +50,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         retired: [].into(),
         readiness_obstacle: None,
         replication_faults: Vec::new(),
+        has_slow_disk: false,
         lower_id_explanation: None,
         quorum_size: members.len() / 2 + 1,
         formed: true,

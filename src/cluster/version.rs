@@ -11,8 +11,8 @@
 //! | 5 | 0.1.0, commit `b0012e1c` |
 //! | 6 | 0.2.0, commit `c97e6bac` |
 //! | 7 | 0.3.0, 0.4.0 |
-//! | 8 | 0.5.0 |
-//! | 9 | unreleased |
+//! | 8 | 0.5.0, commit `d63a36bd` |
+//! | 9 | 0.5.0, commit `b70b548e` |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 

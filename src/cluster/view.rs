@@ -193,6 +193,8 @@ pub struct View {
     pub readiness_obstacle: Option<String>,
     /// The pairs of live members that cannot replicate with each other.
     pub replication_faults: Vec<Fault>,
+    /// Whether this agent's disk finishes its writes, but slowly.
+    pub has_slow_disk: bool,
     /// Why no live member with a lower ID is the leader, or `None` if there is no such member.
     pub lower_id_explanation: Option<String>,
 }
@@ -234,6 +236,7 @@ impl View {
             retired: [].into(),
             readiness_obstacle: None,
             replication_faults: Vec::new(),
+            has_slow_disk: false,
             lower_id_explanation: None,
         }
     }

@@ -232,7 +232,7 @@ impl Core {
                 self.cluster.handle_blob_failed(hash, from, is_missing, now);
             }
             Command::WitnessResponse { id, response } => self.cluster.handle_consul_witness(id, response, now),
-            Command::DiskFull(reason) => self.cluster.handle_disk_full(&reason, now),
+            Command::DiskFault(fault) => self.cluster.handle_disk_fault(fault, now),
             Command::DiskOk => self.cluster.handle_disk_ok(now),
             Command::DataCorrupted(text) => drop(self.notifications.send(PeerEvent::Event(Event::Fatal { text }))),
             Command::Read { prefix, max_bytes, freshness, reply } => {

@@ -2,8 +2,8 @@
 //! during a write are batched into one fsync. The gossip thread never blocks on this thread.
 //!
 //! When the disk is full, the core is notified and all writes wait for free space; no message that depends on the
-//! pending data is sent. After any other write error the process exits with a clear message, because a promise must
-//! never exist only in memory (R6).
+//! pending data is sent. Writes also wait after a failed probe, which has no data to lose. After any other write error
+//! the process exits with a clear message, because a promise must never exist only in memory (R6).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_cluster::Ticket;
 use quorate_cluster::durable::Change;
+use quorate_cluster::{DiskFault, Ticket};
 use quorate_proto::{Generation, MemberId};
 use quorate_report::metrics::Metrics;
 use tracing::error;
@@ -37,6 +37,8 @@ pub struct Store(mpsc::Sender<Job>);
 enum Job {
     /// One or more transactions with their tickets.
     Persist(Vec<Ticket>, Vec<Vec<Change>>),
+    /// A write that only tests the disk.
+    Probe(Ticket),
     RaiseGeneration(Generation),
     AddressBook(Vec<(MemberId, SocketAddr)>),
     /// Another component failed to write this many bytes because the disk is full.
@@ -51,9 +53,10 @@ impl Job {
 }
 
 impl Store {
-    /// Queues a transaction. The thread replies with `Command::Persisted` once it is on disk.
+    /// Queues a transaction, or a probe if there are no changes. The thread replies with `Command::Persisted` once it is
+    /// on disk.
     pub fn persist(&self, ticket: Ticket, changes: Vec<Change>) {
-        self.send(Job::Persist(vec![ticket], vec![changes]));
+        self.send(if changes.is_empty() { Job::Probe(ticket) } else { Job::Persist(vec![ticket], vec![changes]) });
     }
 
     /// Queues a write of this agent's new gossip generation number. The thread replies with `Command::GenerationPersisted`.
@@ -94,12 +97,13 @@ pub fn start(
             if job.joins_cluster() {
                 store.record_join(clock::utc().timestamp_millis());
             }
-            let mut is_disk_full = false;
+            let (is_probe, mut has_fault) = (matches!(job, Job::Probe(_)), false);
             let result = loop {
                 let result = match &job {
                     Job::Persist(tickets, transactions) => store
                         .commit_batch(transactions)
                         .map(|()| tickets.iter().copied().map(Command::Persisted).collect::<Vec<_>>()),
+                    Job::Probe(ticket) => store.probe().map(|()| vec![Command::Persisted(*ticket)]),
                     Job::RaiseGeneration(generation) => {
                         store.raise_generation(*generation).map(|()| vec![Command::GenerationPersisted(*generation)])
                     }
@@ -107,11 +111,13 @@ pub fn start(
                     Job::CheckSpace(bytes) => store.check_free_space(*bytes).map(|()| Vec::new()),
                 };
                 match result {
-                    Err(error) if error.is_disk_full() => {
-                        if !is_disk_full && commands.blocking_send(Command::DiskFull(error.to_string())).is_err() {
+                    Err(error) if error.is_disk_full() || is_probe => {
+                        let fault = if error.is_disk_full() { DiskFault::Full } else { DiskFault::Unwritable };
+                        let report = || commands.blocking_send(Command::DiskFault(fault(error.to_string())));
+                        if commands.is_closed() || !has_fault && report().is_err() {
                             return;
                         }
-                        is_disk_full = true;
+                        has_fault = true;
                         // Wait for more space than needed, so that the disk does not fill up again immediately.
                         while store.check_free_space(HYSTERESIS).is_err() {
                             std::thread::sleep(FULL_CHECK_PERIOD);
@@ -124,12 +130,14 @@ pub fn start(
                     result => break result,
                 }
             };
-            if is_disk_full && result.is_ok() && commands.blocking_send(Command::DiskOk).is_err() {
+            if has_fault && result.is_ok() && commands.blocking_send(Command::DiskOk).is_err() {
                 return;
             }
             match result {
                 Ok(responses) => {
-                    metrics.record_store_commit(clock::now().mono.saturating_sub(started_at));
+                    if !is_probe {
+                        metrics.record_store_commit(clock::now().mono.saturating_sub(started_at));
+                    }
                     for command in responses {
                         if commands.blocking_send(command).is_err() {
                             return;
@@ -196,11 +204,12 @@ mod tests {
     fn waiting_transactions_are_batched_in_order() {
         let (sender, jobs) = mpsc::channel();
         let store = Store(sender);
+        let changes = || vec![Change::Remove { key: "a".to_owned() }];
         for ticket in 1..=3 {
-            store.persist(Ticket(ticket), Vec::new());
+            store.persist(Ticket(ticket), changes());
         }
         store.save_address_book(Vec::new());
-        store.persist(Ticket(4), Vec::new());
+        store.persist(Ticket(4), changes());
         drop(store);
         let (mut deferred_job, mut seen) = (None, Vec::new());
         while let Some(job) = next_job(&jobs, &mut deferred_job, || false) {

@@ -39,6 +39,15 @@ impl CommitCount {
 
     /// Records the number of durable commits. A failure is harmless, because it only leaves the count too low.
     pub(super) fn record(&self, commits: u64) {
-        self.file.write_all_at(format!("{commits:020}\n").as_bytes(), 0).ok();
+        self.write(commits).ok();
+    }
+
+    /// Writes the number of durable commits, and waits until it is on disk.
+    pub(super) fn sync(&self, commits: u64) -> io::Result<()> {
+        self.write(commits).and_then(|()| self.file.sync_data())
+    }
+
+    fn write(&self, commits: u64) -> io::Result<()> {
+        self.file.write_all_at(format!("{commits:020}\n").as_bytes(), 0)
     }
 }

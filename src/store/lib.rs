@@ -223,6 +223,12 @@ impl Store {
         free_space::check(&self.path, bytes)
     }
 
+    /// Tests the disk with a small synced write outside the database. A failure loses nothing, so it can be retried.
+    pub fn probe(&self) -> Result<(), StoreError> {
+        let path = self.path.with_file_name(commit_count::FILE);
+        self.commit_count.sync(self.commits).map_err(|source| StoreError::for_file(&path, source))
+    }
+
     /// Persists the changes atomically. If the error is `is_disk_full`, retry the same changes, before any others, when
     /// space is available. After any other error the changes may or may not be durable: stop the process.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {

@@ -58,6 +58,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         retired: [].into(),
         readiness_obstacle: None,
         replication_faults: Vec::new(),
+        has_slow_disk: false,
         lower_id_explanation: None,
         quorum_size: 2,
         formed: true,

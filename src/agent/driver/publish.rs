@@ -7,7 +7,7 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::{Event, Feature, View};
+use quorate_cluster::{DiskFault, Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
 use quorate_core::definition::spec::Executors;
 use quorate_core::registry::DefinitionDiff;
@@ -42,8 +42,7 @@ pub(super) struct Publisher {
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
     differences: BTreeMap<MemberId, BTreeMap<TaskName, DefinitionDiff>>,
-    /// The write error, while the disk is full.
-    disk_full: Option<String>,
+    disk_fault: Option<DiskFault>,
     /// The progress update counter at the last publication.
     progress_version: u64,
     /// Whether runs are delegated to members (`executors = "members"`).
@@ -66,7 +65,7 @@ impl Publisher {
             findings: DependencyChecks::default(),
             metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
-            disk_full: None,
+            disk_fault: None,
             progress_version: 0,
             delegation_enabled: settings.runs.executors == Executors::Members,
         }
@@ -120,7 +119,7 @@ impl Publisher {
         });
         self.check_certificate();
         let unreadable = coordinator.leadership().unreadable_reason().map(|_| Dependency::StorageKey.failure());
-        if self.verdict.update(&view, unreadable.or(self.disk_full.as_ref().map(|_| "has a full disk"))) {
+        if self.verdict.update(&view, unreadable.or(self.disk_fault.as_ref().map(DiskFault::summary))) {
             self.metrics.observe_health(&self.verdict.health);
             self.history.set_health(self.verdict.health.clone());
         }
@@ -128,8 +127,9 @@ impl Publisher {
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, is_leader));
         self.events.observe(&self.cluster.borrow());
-        let (disk_full, ineligible) = (self.disk_full.as_deref(), self.verdict.ineligible_reason.clone());
-        let health = readiness::health(&view, coordinator.leadership(), is_leader, disk_full, ineligible);
+        let (disk_fault, ineligible) =
+            (self.disk_fault.as_ref().map(ToString::to_string), self.verdict.ineligible_reason.clone());
+        let health = readiness::health(&view, coordinator.leadership(), is_leader, disk_fault.as_deref(), ineligible);
         if health.failed_checks().next().is_none() {
             self.verdict.mark_ready();
         }
@@ -176,14 +176,14 @@ impl Publisher {
     /// Updates metrics and disk status from a cluster event. Returns whether the state must be published again.
     pub(super) fn observe(&mut self, event: &Event) -> bool {
         match event {
-            Event::DiskFull { reason } => self.disk_full = Some(reason.clone()),
-            Event::DiskOk => self.disk_full = None,
+            Event::DiskFailed(fault) => self.disk_fault = Some(fault.clone()),
+            Event::DiskRecovered(_) => self.disk_fault = None,
             Event::Claiming { .. } => self.metrics.record_election(),
             Event::MemberSuspect { .. } => self.metrics.record_suspicion(),
             Event::MemberRefuted { .. } => self.metrics.record_refutation(),
             _ => {}
         }
-        matches!(event, Event::DiskFull { .. } | Event::DiskOk)
+        matches!(event, Event::DiskFailed(_) | Event::DiskRecovered(_))
     }
 
     /// Adds this agent's new leadership term to the stored history.

@@ -17,7 +17,7 @@ pub(super) fn health(
     view: &View,
     leadership: &LeadershipState,
     tasks_loaded: bool,
-    disk_full: Option<&str>,
+    disk_fault: Option<&str>,
     ineligible_reason: Option<String>,
 ) -> Health {
     let stopping = leadership.is_stopping().then_some("stopping");
@@ -36,13 +36,13 @@ pub(super) fn health(
         check("leader", no_leader_reason(view, leadership), describe_leader(view)),
         check("caught-up", catch_up_failure, "this agent has the leader's data"),
         check("vote", vote_failure, "this agent is a voter, or does not need to be one"),
-        check("disk", disk_full.map(str::to_owned), "the disk is writable"),
+        check("disk", disk_fault.map(str::to_owned), "the disk is writable"),
         check("stopping", shutdown_reason.map(str::to_owned), "not stopping"),
         check("eligible", ineligible_reason, "this agent did not start with a new shortfall"),
     ];
     Health {
         not_ready_reason: stopping
-            .or(disk_full)
+            .or(disk_fault)
             .or(leadership.unreadable_reason())
             .map(str::to_owned)
             .or(bootstrapping),

@@ -74,6 +74,11 @@ pub(super) fn host_warnings(id: &str, health: &MemberHealthBody) -> Vec<ProblemB
             format!("{id} is healthy, but {warning}"),
         ));
     }
+    if health.slow_disk {
+        let text =
+            format!("{id} has a slow disk, so runs and elections take longer: check the storage of its `data_dir`");
+        problems.push(ProblemBody::warning("slow-disk", Subject::agent(id), text));
+    }
     if health.health_score > HEALTH_SCORE_NORMAL {
         let text = format!("{id} is running slowly: its host or network is overloaded");
         problems.push(ProblemBody::warning("slow", Subject::agent(id), text));

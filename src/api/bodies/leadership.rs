@@ -49,6 +49,9 @@ pub struct MemberHealthBody {
     /// A problem with the member's Consul service registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registration_warning: Option<String>,
+    /// Whether the member's disk finishes its writes, but slowly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub slow_disk: bool,
     /// The commit that the binary was built from. Absent if unknown, or for older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,

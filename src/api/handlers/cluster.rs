@@ -220,6 +220,7 @@ async fn add_health_and_history(
             .and_then(|expiry| DateTime::from_timestamp(expiry, 0))
             .map(rfc3339),
         registration_warning: health.registration_warning.clone(),
+        slow_disk: health.slow_disk,
         commit: health.commit.clone(),
         notify: health.notify.clone(),
         differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),

@@ -33,8 +33,11 @@ use super::node::{AfterPersist, Node};
 use super::{registers, version, witness};
 use crate::Now;
 use crate::clock::earliest;
-use crate::output::Event;
+use crate::output::{DiskFault, Event};
 use crate::settings::{LeadershipMode, Settings};
+
+/// The response of a voter that cannot store a promise now.
+const DISK_REJECTION: Rejection = Rejection { reason: RejectReason::Disk, remaining: Duration::ZERO };
 
 /// This agent's current role.
 #[derive(Debug, Clone, Hash)]
@@ -127,6 +130,7 @@ impl Election {
             role_timeout,
             self.releases.poll_timeout(),
             lease_timeout,
+            node.disk_deadline().map(|deadline| (deadline, "disk timeout")),
             self.consul_witness.poll_timeout(node, self),
         ])
     }
@@ -173,7 +177,11 @@ impl Election {
         round: Round,
         now: Now,
     ) {
-        let verdict = check_claimant(node, header, epoch, now);
+        // On a slow disk, this agent's own promise outlasts its lease. Two candidates would otherwise keep outbidding
+        // each other.
+        let is_storing_claim = matches!(&self.role, Role::Claiming(claiming) if !claiming.is_sent());
+        let verdict =
+            check_claimant(node, header, epoch, now).and(if is_storing_claim { Err(DISK_REJECTION) } else { Ok(()) });
         match verdict {
             Ok(()) => {
                 self.defer_to(node, &header.from.id, epoch, now);
@@ -201,6 +209,15 @@ impl Election {
         }
         let claimant = header.from.clone();
         match node.acceptor.promise(epoch, &claimant, requested_lease, now.mono) {
+            // A repeated claim needs no write. If its promise is not on disk yet, the claimant should keep asking.
+            Ok((_, changes)) if changes.is_empty() => {
+                self.yield_to(node, epoch, now);
+                if node.acceptor.has_durable_promise_to(epoch, &claimant) {
+                    self.send_grant(node, addr, &claimant, (epoch, round), requested_lease, now);
+                } else {
+                    node.send(addr, Body::PreGrant { epoch, round });
+                }
+            }
             Ok((_, changes)) => {
                 self.yield_to(node, epoch, now);
                 let next_steps = vec![
@@ -410,41 +427,55 @@ impl Election {
         }
     }
 
-    /// Handles a full disk. In-progress writes remain pending.
-    pub(crate) fn handle_disk_full(&mut self, node: &mut Node, now: Now) {
-        match self.role {
+    /// Steps down without waiting for runs, and lets another agent claim first.
+    pub(crate) fn resign(&mut self, node: &mut Node, reason: &str, now: Now) {
+        if self.leader_state().is_some() && !self.succession.retired {
+            self.succession.withdraw_temporarily(node, now);
+        }
+        self.abort_term(node, reason, now);
+    }
+
+    /// Ends the leadership term. It is released now if it has started no runs, and otherwise by `runs_ended`.
+    fn abort_term(&mut self, node: &mut Node, reason: &str, now: Now) {
+        let Some((epoch, was_active)) = self.leader_state().map(|it| (it.epoch(), it.is_active())) else { return };
+        self.lose_leadership(node, reason, now);
+        if !was_active {
+            self.releases.release_without_leaving(node, &mut self.succession, epoch, now);
+        }
+    }
+
+    /// Gives up the claim or the leadership, because the disk stores no writes. In-progress writes remain pending.
+    pub(crate) fn handle_disk_fault(&mut self, node: &mut Node, fault: DiskFault, now: Now) {
+        let (is_hung, reason) = (matches!(fault, DiskFault::Hung(_)), format!("it {}", fault.summary()));
+        if !node.disk.set_fault(fault, &mut node.outputs) {
+            return;
+        }
+        match &self.role {
+            // No other agent could take over, and the writes may still finish.
+            Role::Leading(leader_state) if is_hung && leader_state.decides_alone() => {}
+            // A transfer would wait for runs, which may be waiting for the same disk.
+            Role::Leading(_) if is_hung => self.resign(node, &reason, now),
             // Runs can finish gracefully, because their results only need the other voters' disks.
             Role::Leading(_) => {
                 self.with_leader_state(node, now, |leader_state, node, succession| {
-                    leader_state.start_transfer(node, succession, "its disk is full")
+                    leader_state.start_transfer(node, succession, &reason)
                 });
             }
-            Role::PreClaiming(_) | Role::Claiming(_) => {
-                self.fail_claim(node, "the disk is full", node.timing.grant, now);
-            }
+            Role::PreClaiming(_) | Role::Claiming(_) => self.fail_claim(node, &reason, node.timing.grant, now),
             Role::Follower => {}
         }
     }
 
-    /// Steps down if the disk hangs for longer than a lease (docs/protocol.md, "Special cases"). A full disk starts a
-    /// leadership transfer that waits for writes, so this also steps down if the other voters cannot commit those
-    /// writes alone.
+    /// Detects a hung disk. A disk that rejects writes starts a leadership transfer that waits for writes, so this also
+    /// steps down if the other voters cannot commit those writes alone.
     fn check_disk_timeout(&mut self, node: &mut Node, now: Now) {
-        let is_disk_overdue = |leader_state: &&LeadershipTerm| {
-            leader_state.poll_disk_timeout(node).is_some_and(|(deadline, _)| now.mono >= deadline)
-        };
-        let Some(leader_state) = self.leader_state().filter(is_disk_overdue) else { return };
-        let (epoch, was_active) = (leader_state.epoch(), leader_state.is_active());
-        if node.disk.is_full() {
-            self.lose_leadership(node, "its disk is full, and no majority can store its writes", now);
-        } else {
-            self.lose_leadership(node, "the disk was unresponsive for longer than a lease", now);
-            // With a slow disk, the lowest ID would otherwise keep claiming.
-            self.succession.withdraw_temporarily(node, now);
+        if node.disk_deadline().is_some_and(|deadline| now.mono >= deadline) {
+            self.handle_disk_fault(node, DiskFault::Hung(node.disk_timeout()), now);
         }
-        if !was_active {
-            self.releases.release_without_leaving(node, &mut self.succession, epoch, now);
-        } // Otherwise, `runs_ended` sends the release once all runs have exited.
+        let timeout = self.leader_state().and_then(|leader_state| leader_state.poll_disk_timeout(node));
+        if timeout.is_some_and(|(deadline, _)| now.mono >= deadline) {
+            self.abort_term(node, "its disk rejects writes, and no majority can store them", now);
+        }
     }
 }
 
@@ -457,8 +488,8 @@ fn may_claim(node: &Node, header: &Header) -> bool {
 
 /// Checks whether this voter would grant `epoch` to the sender.
 fn check_claimant(node: &Node, header: &Header, epoch: Epoch, now: Now) -> Result<(), Rejection> {
-    if node.disk.is_full() {
-        return Err(Rejection { reason: RejectReason::Disk, remaining: Duration::ZERO });
+    if node.disk.has_fault() {
+        return Err(DISK_REJECTION);
     }
     if !may_claim(node, header) {
         return Err(Rejection { reason: RejectReason::NotAVoter, remaining: Duration::ZERO });

@@ -136,15 +136,18 @@ impl Hash for Releases {
 impl Hash for Disk {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
-            full_reason,
+            fault,
             pending_writes,
             busy_until,
+            // These affect decisions only through the two methods below. The models do not probe disks.
+            progress_at: _,
+            latency: _,
             // The models leave `Rule::RejectStaleCopies` out, so nothing reads this field.
             commits: _,
             // These numbers are only compared with each other. The order of the waiting writes is in `pending_writes`.
             next_ticket: _,
         } = self;
-        (full_reason, busy_until, pending_writes.len()).hash(state);
+        (fault, busy_until, self.stalled_since(), self.write_allowance(), pending_writes.len()).hash(state);
         for write in pending_writes.values() {
             write.hash(state);
         }

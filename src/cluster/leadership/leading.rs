@@ -33,11 +33,13 @@ use crate::Now;
 use crate::clock::earliest;
 use crate::collections::Collect as _;
 use crate::lease::Lease;
-use crate::output::{Event, WriteId};
+use crate::output::{DiskFault, Event, WriteId};
 use crate::settings::LeadershipMode;
 
 /// The number of lease durations after which probe results from before a leader became active have expired.
 const ISOLATION_GRACE_LEASES: u32 = 12;
+/// The time that a voter gets to learn of a new epoch, in addition to the time for storing it.
+const EPOCH_DELIVERY_TIME: Duration = Duration::from_secs(5);
 
 /// The reason why the leadership term must end immediately.
 #[derive(Debug)]
@@ -163,11 +165,33 @@ impl LeadershipTerm {
         )
     }
 
-    /// Whether the other of two voters has been silent for half the lease, or does not acknowledge writes.
+    /// Whether this leader's vote is a quorum.
+    pub(crate) fn decides_alone(&self) -> bool {
+        self.followers.quorum.is_single()
+    }
+
+    /// Whether the other of two voters has been silent for half the lease, or does not acknowledge a write that this
+    /// leader has stored.
     pub(crate) fn is_other_voter_unresponsive(&self, node: &Node, now: Now) -> bool {
+        // On slow disks, the other voter also takes several writes for each large value of the batch.
+        let write_timeout = if node.disk.write_allowance().is_zero() { node.timing.grant } else { node.disk_timeout() };
         let lease = self.renewals.lease;
         lease.remaining(now) * 2 < lease.length()
-            || self.writes.stalled_since().is_some_and(|since| now.mono >= since + node.timing.grant)
+            || self.writes.waiting_for_others_since(&node.me.id).is_some_and(|since| now.mono >= since + write_timeout)
+    }
+
+    /// Returns the voters that are alive, but have not responded in time. Each response proves that this epoch is on
+    /// the sender's disk (R2).
+    pub(crate) fn voters_without_epoch(&self, node: &Node, now: Now) -> Vec<MemberId> {
+        let is_overdue = |voter: &&Voter| {
+            self.followers.voter(voter).is_none()
+                && node.peers.get(&voter.id).is_some_and(|peer| {
+                    let deadline = peer.alive_since.max(self.started_at) + node.disk_timeout() + EPOCH_DELIVERY_TIME;
+                    peer.instance == voter.instance && now.mono >= deadline
+                })
+        };
+        let voters = node.acceptor.voters().filter(|_| node.voting.mode == LeadershipMode::Quorum);
+        voters.into_iter().flat_map(|(_, voters)| &voters.0).filter(is_overdue).map(|voter| voter.id.clone()).collect()
     }
 
     pub(crate) fn poll_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
@@ -177,13 +201,11 @@ impl LeadershipTerm {
         earliest([self.renewals.poll_timeout(), resend_timeout, stall_timeout, self.poll_disk_timeout(node)])
     }
 
+    /// Returns when a leader whose disk rejects writes stops waiting for the other voters to store them.
     pub(crate) fn poll_disk_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
-        if node.disk.is_full() {
-            let wait = if self.followers.quorum.is_single() { Duration::ZERO } else { node.timing.grant };
-            return self.writes.oldest_proposal().map(|since| (since + wait, "no majority stores a write"));
-        }
-        let since = node.disk.oldest_pending_since()?.max(node.disk.busy_until);
-        Some((since + node.timing.grant, "disk timeout"))
+        node.disk.fault.as_ref().filter(|fault| !matches!(fault, DiskFault::Hung(_)))?;
+        let wait = if self.decides_alone() { Duration::ZERO } else { node.timing.grant + node.disk.write_allowance() };
+        self.writes.oldest_proposal().map(|since| (since + wait, "no majority stores a write"))
     }
 
     /// Performs all work that is due. `may_transfer` allows an optional leadership transfer to a lower ID.
@@ -211,7 +233,7 @@ impl LeadershipTerm {
         witness::update_alarm(node, true);
         while self.is_active()
             && self.transfer.is_none()
-            && !node.disk.is_full()
+            && !node.disk.has_fault()
             && let Some(batch) = self.tombstone_gc.next_batch(node, &self.writes, self.version_before_increase())
         {
             self.write(node, batch, None, now)?;
@@ -548,13 +570,13 @@ impl LeadershipTerm {
     /// Records that an operator removes this member, unless it is a voter.
     pub(crate) fn retire_learner(&mut self, node: &mut Node, id: &MemberId, now: Now) -> Result<(), LeadershipLost> {
         self.check_lease(now)?;
-        let put = turnover::retire_learner(node, id).filter(|_| self.is_active() && !node.disk.is_full());
+        let put = turnover::retire_learner(node, id).filter(|_| self.is_active() && !node.disk.has_fault());
         put.map_or(Ok(()), |put| self.write(node, vec![put], None, now))
     }
 
     /// Counts a tick of the departures record when one is due, and otherwise drops its outdated entries.
     fn age_departures(&mut self, node: &mut Node, succession: &Succession, now: Now) -> Result<(), LeadershipLost> {
-        if !self.has_stable_voters(node) || node.disk.is_full() {
+        if !self.has_stable_voters(node) || node.disk.has_fault() {
             return Ok(());
         }
         let put = if now.mono >= self.tick_started_at + turnover::tick(node) {

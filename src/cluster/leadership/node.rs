@@ -20,7 +20,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Seq, WriteVersion};
 
 use self::acceptor::{Acceptor, Rejection};
 use self::blobs::Blobs;
-use self::disk::Disk;
+use self::disk::{DISK_TIMEOUT, Disk};
 use self::outputs::Outputs;
 use self::peer::{Assessment, Peers};
 use self::processes::Processes;
@@ -116,7 +116,7 @@ impl Node {
             timing: settings.timing.lease.clone(),
             rules,
             version: version::announced(settings.version, &durable.registers),
-            disk: Disk::new(durable.commits),
+            disk: Disk::new(durable.commits, now),
             acceptor: Acceptor::new(durable, settings.timing.lease.grant, rules, now.mono).with_role(role),
             blobs: Blobs::default(),
             peers: Peers::default(),
@@ -141,6 +141,16 @@ impl Node {
     }
 
     // The disk.
+
+    /// Returns how long a disk may finish no write before it is considered hung.
+    pub(crate) fn disk_timeout(&self) -> Duration {
+        DISK_TIMEOUT.max(self.timing.grant)
+    }
+
+    /// Returns when the local disk will be considered hung, unless it finishes a write.
+    pub(crate) fn disk_deadline(&self) -> Option<Duration> {
+        self.disk.stalled_since().filter(|_| !self.disk.has_fault()).map(|since| since + self.disk_timeout())
+    }
 
     /// Stores changes, and runs the given steps once the changes are on disk.
     pub(crate) fn persist(&mut self, changes: Vec<Change>, next_steps: Vec<AfterPersist>, now: Now) {

@@ -157,7 +157,7 @@ impl Replication {
         if !election.observe_leader(node, addr, leader, epoch, now) {
             return;
         }
-        if node.disk.is_full() {
+        if node.disk.has_fault() {
             return; // Neither stored nor rejected: the leader retries, or this member catches up.
         }
         let missing = node.missing_blobs_for_batch(WriteVersion { epoch, seq }, entries);
@@ -224,8 +224,8 @@ impl Replication {
         committed: Seq,
         now: Now,
     ) {
-        let has_space = !node.disk.is_full();
-        let is_ready = |page: &mut CatchUpPage| has_space && page.epoch == epoch && page.committed < committed;
+        let can_store = !node.disk.has_fault();
+        let is_ready = |page: &mut CatchUpPage| can_store && page.epoch == epoch && page.committed < committed;
         if let Some(page) = self.buffered_page.take_if(is_ready) {
             self.store_page(node, election, CatchUpPage { committed, ..page }, now);
         }

@@ -223,11 +223,16 @@ fn a_restarted_member_becomes_a_candidate_again() {
 fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
     let mut three = cluster_with_leader();
     let leader = &mut three[0].1;
-    let now = at(Duration::from_millis(500));
+    let written_at = Duration::from_millis(500);
+    let now = at(written_at);
     assert!(leader.lease(now).is_some());
     let entry = Put { key: "k".to_owned(), value: Some(Value::from(vec![1])) };
     assert!(leader.propose(&[entry], now).is_some());
-    let later = at(Duration::from_millis(500) + leader.node.timing.grant);
+    // The local write never finishes.
+    while leader.poll_output().is_some() {}
+    pass(&mut three, written_at, Duration::from_millis(14_900));
+    let (leader, later) = (&mut three[0].1, at(written_at + super::DISK_TIMEOUT));
+    assert!(leader.lease(later).is_some(), "renewals need no disk");
     leader.handle_timeout(later);
     assert!(leader.lease(later).is_none());
     assert_eq!(leader.election.succession.first_candidate(&leader.node), Some(id("a2")));

@@ -115,6 +115,11 @@ impl Leadership {
             .filter(|applied| *applied < leader_state.writes().committed)
     }
 
+    /// Returns the voters that are alive, but have not shown this leader in time that they stored its epoch.
+    pub(crate) fn voters_without_epoch(&self, now: Now) -> Vec<MemberId> {
+        self.election.leader_state().map(|it| it.voters_without_epoch(&self.node, now)).unwrap_or_default()
+    }
+
     /// Wraps `body` in this agent's header. Returns `None` after a fatal event, when nothing may be sent.
     pub(crate) fn message(&self, body: Body) -> Option<Message> {
         (!self.node.outputs.has_fatal_error).then(|| Message { header: self.node.header(), body })
@@ -186,9 +191,14 @@ impl Leadership {
         self.node.acceptor.applied() > Seq(0)
     }
 
-    /// Why nothing can be written, while the disk is full.
-    pub fn disk_full(&self) -> Option<&str> {
-        self.node.disk.full_reason.as_deref()
+    /// Whether the local disk is full, hung or not writable.
+    pub(crate) fn has_disk_fault(&self) -> bool {
+        self.node.disk.has_fault()
+    }
+
+    /// Whether the local disk finishes its writes, but slowly.
+    pub(crate) fn has_slow_disk(&self) -> bool {
+        self.node.disk.latency.is_slow && !self.has_disk_fault()
     }
 
     /// Returns the messages of the active alarms.

@@ -19,12 +19,12 @@ use super::{
     CallId, ChangeError, ChangeResponse, ClusterCommand, Mode, Output, PendingWork, RecoverError, Request,
     SequenceError,
 };
-use crate::cluster::leadership::Postponement;
+use crate::cluster::leadership::{DISK_TIMEOUT, Postponement};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
-use crate::cluster::{Lease, Now};
+use crate::cluster::{Lease, Now, View};
 use crate::definition::spec::Executors;
 use crate::records::{INELIGIBLE, RESIGNATIONS, STEPPED_DOWN, StepDownRecord};
 
@@ -522,7 +522,10 @@ impl LeadershipState {
         let has_candidate = view.members.iter().any(|it| it.id != *local_id && can_lead(it));
         let is_needed_by_leader = view.consul_witness.as_ref().is_some_and(|witness| witness.leader_needs_me);
         let has_successor = view.leader.as_ref().is_some_and(|leader| leader != local_id) && !is_needed_by_leader;
-        if has_successor || !has_candidate || now >= *stopping.deadline.get_or_insert(now + SUCCESSOR_WAIT) {
+        if has_successor
+            || !has_candidate
+            || now >= *stopping.deadline.get_or_insert(now + disk_wait(SUCCESSOR_WAIT, view))
+        {
             stopping.announced_leave = true;
             state.emit(Output::Cluster(ClusterCommand::Leave));
         }
@@ -576,7 +579,7 @@ impl LeaderTerm {
         }
         match self.transfer {
             Some(TransferPhase::WaitingForRuns(_)) if runs.is_locally_idle() => {
-                self.transfer = Some(TransferPhase::FlushingWrites(now + FLUSH_TIMEOUT));
+                self.transfer = Some(TransferPhase::FlushingWrites(now + disk_wait(FLUSH_TIMEOUT, &state.view)));
             }
             // No apply starts during a transfer, so waiting for a speculative plan would block production.
             Some(TransferPhase::WaitingForRuns(Some(stop_at)))
@@ -595,6 +598,11 @@ impl LeaderTerm {
             state.emit(Output::Cluster(ClusterCommand::RunsStopped));
         }
     }
+}
+
+/// Returns how long to wait for a step that takes several writes, given its timeout on fast disks.
+fn disk_wait(timeout: Duration, view: &View) -> Duration {
+    if view.has_slow_disk { DISK_TIMEOUT } else { timeout }
 }
 
 /// Returns the remaining cooldown of a member that stepped down at `stepped_down_at`. Both times are in Unix seconds.

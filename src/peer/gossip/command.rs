@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quorate_cluster::consul_witness::WitnessResponse;
 use quorate_cluster::leadership::RemoveVoterError;
 use quorate_cluster::membership::Routes;
-use quorate_cluster::{RunSuccess, Ticket};
+use quorate_cluster::{DiskFault, RunSuccess, Ticket};
 pub use quorate_core::commit::ProposeError;
 use quorate_core::commit::{Freshness, QueuePosition};
 use quorate_core::coordinator::ClusterCommand;
@@ -72,9 +72,9 @@ pub enum Command {
         /// The response.
         response: WitnessResponse,
     },
-    /// The disk is full. Contains a human-readable message.
-    DiskFull(String),
-    /// The disk has free space again.
+    /// The disk rejects writes.
+    DiskFault(DiskFault),
+    /// The disk accepts writes again.
     DiskOk,
     /// Stored data is unreadable, so the process must exit (R6).
     DataCorrupted(String),

@@ -2,6 +2,7 @@
 
 use chrono::TimeDelta;
 use quorate_core::cluster::Cluster;
+use quorate_core::cluster::DiskFault;
 use quorate_core::coordinator::{Coordinator, Request};
 
 use super::scenario::{MS, SECOND};
@@ -150,7 +151,7 @@ impl World {
         let Some(life) = self.life_of(host) else { return };
         self.hosts[host].disk.busy_until = self.hosts[host].disk.busy_until.max(self.now + duration);
         self.deliver_after(life, 0, move |world| {
-            world.with_cluster(life, |it, now| it.handle_disk_full("it is full", now));
+            world.with_cluster(life, |it, now| it.handle_disk_fault(DiskFault::Full("it is full".to_owned()), now));
         });
         self.deliver_after(life, duration, move |world| world.free_disk(life));
     }

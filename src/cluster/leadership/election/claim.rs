@@ -7,6 +7,9 @@
 //! data arrives, and is resent to refresh the grants. A voter treats a repeated claim like a late one: it grants again
 //! only while its promise holds. No agent has acted under the epoch yet, so the grants only need to be live at the
 //! moment of the win.
+//!
+//! Storing a promise can take longer than a lease too. A voter responds to a repeated claim with a pre-grant until its
+//! promise is on disk, and the claim continues in the same way while a majority responds. A pre-grant is not a vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -74,6 +77,8 @@ pub(crate) struct Claiming {
     pub(crate) started_at: Option<Now>,
     /// The extended deadline of a claim that a majority has granted but that is missing data.
     pub(crate) data_deadline: Option<Duration>,
+    /// The voters that were still storing their promises, each with the time at which it was last asked.
+    storing: BTreeMap<MemberId, Now>,
     next_pull: Duration,
     next_send: Duration,
 }
@@ -109,6 +114,7 @@ impl Claiming {
             rejections: BTreeMap::new(),
             started_at: None,
             data_deadline: None,
+            storing: BTreeMap::new(),
             next_pull: Duration::ZERO,
             next_send: now.mono,
         }
@@ -123,9 +129,27 @@ impl Claiming {
         self.started_at.is_some()
     }
 
-    /// Whether the claim continues beyond its first lease to wait for data. The extension stops after two leases
-    /// without a grant from another voter, because a claimant that can only send would block elections.
-    fn is_extended(&self, now: Now) -> bool {
+    /// Whether the claim continues beyond its first lease.
+    fn is_extended(&self, node: &Node, now: Now) -> bool {
+        self.waits_for_data(now) || self.waits_for_disks(node, now)
+    }
+
+    /// Whether a majority has responded within the last lease, and part of it was still storing its promise. A voter
+    /// whose disk hangs starts to reject the claim, which bounds the wait.
+    fn waits_for_disks(&self, node: &Node, now: Now) -> bool {
+        let is_recent = |sent_at: Now| now.since(sent_at) < node.timing.grant;
+        let mut responsive: BTreeSet<MemberId> =
+            self.storing.iter().filter(|(_, sent_at)| is_recent(**sent_at)).map(|(id, _)| id.clone()).collect_set();
+        if responsive.is_empty() {
+            return false;
+        }
+        responsive.extend(self.responses.iter().filter(|(_, it)| is_recent(it.sent_at)).map(|(id, _)| id.clone()));
+        node.quorum().is_met_by(&responsive)
+    }
+
+    /// Whether a granted claim is waiting for data. That stops after two leases without a grant from another voter,
+    /// because a claimant that can only send would block elections.
+    fn waits_for_data(&self, now: Now) -> bool {
         let recent_grants = self.responses.values().filter(|response| now.since(response.sent_at) < response.lease * 2);
         self.data_deadline.is_some_and(|deadline| now.mono < deadline) && recent_grants.count() > 1
     }
@@ -133,7 +157,8 @@ impl Claiming {
     /// Whether the claim has timed out.
     pub(super) fn has_timed_out(&self, node: &Node, now: Now) -> bool {
         let lease_duration = holder_lease_duration(node.timing.grant, node.rules);
-        self.started_at.is_some_and(|started_at| now.since(started_at) >= lease_duration) && !self.is_extended(now)
+        self.started_at.is_some_and(|started_at| now.since(started_at) >= lease_duration)
+            && !self.is_extended(node, now)
     }
 
     /// Whether no other voter has responded within `retry`, or none has sent its registers within half a lease
@@ -176,13 +201,13 @@ impl Claiming {
         self.send(node, now);
     }
 
-    /// Sends the claim to voters that have not responded, and retries requests for their registers. While waiting for
-    /// data, also resends the claim to voters with aging grants, which renews their leases.
+    /// Sends the claim to voters that have not responded, and retries requests for their registers. An extended claim
+    /// is also resent to voters with aging grants, which renews their leases.
     pub(crate) fn send(&mut self, node: &mut Node, now: Now) {
         let round = node.outputs.next_round();
         let LeaseTiming { grant, renew, retry, .. } = node.timing;
         let targets = node.voter_addrs(&self.electorate(node));
-        let refreshes_grants = self.is_extended(now);
+        let refreshes_grants = self.is_extended(node, now);
         let needs_refresh =
             |response: &ClaimResponse| refreshes_grants && now.since(response.sent_at) >= renew.min(response.lease / 4);
         let comparison_time = registers::comparison_time(&self.merged);
@@ -215,6 +240,14 @@ impl Claiming {
                 Quorum::joint(local_voters, &merged_voters)
             }
             _ => node.quorum(),
+        }
+    }
+
+    /// Records that a voter is still storing its promise.
+    pub(super) fn handle_pre_grant(&mut self, node: &Node, from: &Process, epoch: Epoch, round: Round) {
+        let is_valid = self.epoch == epoch && self.electorate(node).contains(&from.id, from.instance);
+        if let Some(sent_at) = self.rounds.sent_at(round).filter(|_| is_valid) {
+            self.storing.insert(from.id.clone(), sent_at);
         }
     }
 
@@ -336,7 +369,7 @@ impl Claiming {
     /// Extends the data deadline after missing data has arrived.
     pub(super) fn extend_data_deadline(&mut self, node: &Node, now: Now) {
         if let Some(deadline) = &mut self.data_deadline {
-            *deadline = now.mono + node.timing.grant * DATA_TIMEOUT_LEASES;
+            *deadline = now.mono + data_timeout(node);
         }
     }
 
@@ -344,7 +377,7 @@ impl Claiming {
     fn begin_data_wait(&mut self, node: &Node, now: Now) {
         let is_granted = || self.lease(&node.quorum(), node.rules, now).is_some();
         if self.data_deadline.is_none() && is_granted() && self.missing_data(node).is_some() {
-            self.data_deadline = Some(now.mono + node.timing.grant * DATA_TIMEOUT_LEASES);
+            self.data_deadline = Some(now.mono + data_timeout(node));
         }
     }
 
@@ -375,11 +408,11 @@ impl Claiming {
         if !quorum.contains(&node.me.id, node.me.instance) {
             return Some(ClaimOutcome::NotAVoter);
         }
-        // If the grants nearly expired during the data transfer, wait for fresh ones to leave time for the first
+        // If the grants nearly expired during the extension, wait for fresh ones to leave time for the first
         // renewal.
         let is_nearly_expired =
             self.lease(&quorum, node.rules, now).is_some_and(|lease| lease.remaining(now) * 4 < lease.length());
-        (!is_nearly_expired || !self.is_extended(now)).then_some(ClaimOutcome::Won(quorum))
+        (!is_nearly_expired || !self.is_extended(node, now)).then_some(ClaimOutcome::Won(quorum))
     }
 
     /// Returns the voters that decide this claim, or `None` if they are still unknown.
@@ -400,6 +433,11 @@ impl Claiming {
             && self.responses.values().any(|entry| entry.voters_version > write_version && !entry.is_merged());
         (!must_wait).then(|| node.majority(&voters))
     }
+}
+
+/// Large values arrive only once they are on the local disk.
+fn data_timeout(node: &Node) -> Duration {
+    node.timing.grant * DATA_TIMEOUT_LEASES + node.disk.write_allowance()
 }
 
 fn local_registers(node: &Node) -> Registers {

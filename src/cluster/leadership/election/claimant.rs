@@ -113,6 +113,8 @@ impl Election {
             && pre_claim.handle_pre_grant(node, from, epoch, round)
         {
             self.claim_if_pregranted(node, now);
+        } else if let Role::Claiming(claiming) = &mut self.role {
+            claiming.handle_pre_grant(node, from, epoch, round);
         }
     }
 
@@ -292,7 +294,7 @@ impl Election {
                     "the epoch in this data directory is far above that of the other agents, so they reject \
                      it; if this continues, move the data directory away and start with an empty one"
                 }
-                RejectReason::Disk => "a voter cannot write to its disk",
+                RejectReason::Disk => "a voter's disk is slow or cannot be written",
             };
             self.fail_claim(node, explanation, wait, now);
         }
@@ -308,7 +310,9 @@ impl Election {
         let was_claiming = matches!(self.role, Role::Claiming(_));
         let was_sent = matches!(&self.role, Role::Claiming(claiming) if claiming.is_sent());
         self.role = Role::Follower;
-        self.succession.back_off(node, with_clock_margin(wait), now);
+        // A competitor may still be storing its promise.
+        let disk_wait = if was_claiming { node.disk.write_allowance() } else { Duration::ZERO };
+        self.succession.back_off(node, with_clock_margin(wait) + disk_wait, now);
         // A voter's set excludes this agent. Further claims would block other candidates that might succeed.
         if std::mem::take(&mut self.succession.is_removed) {
             self.succession.withdraw_temporarily(node, now);

@@ -50,8 +50,8 @@ pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> S
     if let Some(reason) = explain_no_quorum(node, &node.voters()) {
         return reason + &super::consul_witness::status::explain(node, &election.consul_witness);
     }
-    if let Some(reason) = &node.disk.full_reason {
-        return reason.clone();
+    if let Some(fault) = &node.disk.fault {
+        return fault.to_string();
     }
     if node.acceptor.quiet_until() > now.mono {
         return "waiting for leases granted before the restart to expire".to_owned();

@@ -130,7 +130,11 @@ impl Succession {
     /// it.
     pub(crate) fn earliest_attempt(&self, node: &Node) -> Option<Duration> {
         let may_lead = witness::is_leader_capable(node, &node.me.id) && !version::is_too_old(node, &node.me.id);
-        if !node.is_formed() || !node.is_voter() || self.retired || node.disk.is_full() || !may_lead {
+        if !node.is_formed() || !node.is_voter() || self.retired || node.disk.has_fault() || !may_lead {
+            return None;
+        }
+        // Another promise would only queue behind the last one, and outbid the agent that it was made to.
+        if !node.acceptor.is_promise_durable() {
             return None;
         }
         let silent_leader = self.silent_leader(node).filter(|_| node.enforces(Rule::SkipSilentLeader));
@@ -149,7 +153,7 @@ impl Succession {
         } else {
             let since = self.leaderless_since.unwrap_or(earliest);
             let rank_factor = u32::try_from(rank).unwrap_or(u32::MAX);
-            (since + node.timing.grant * 2 * rank_factor).saturating_sub(earliest)
+            (since + (node.timing.grant * 2 + node.disk.write_allowance()) * rank_factor).saturating_sub(earliest)
         };
         let deferred_until = match &self.designated_successor {
             Some((id, _)) if *id == node.me.id => return Some(earliest),
@@ -251,10 +255,10 @@ impl Succession {
 
     /// Defers to another agent that is about to claim, for longer than a claim takes.
     pub(crate) fn defer_to(&mut self, node: &Node, successor: MemberId, now: Now) {
-        self.designated_successor = Some((successor, now.mono + node.timing.renew * 2));
+        self.designated_successor = Some((successor, now.mono + node.timing.renew * 2 + node.disk.write_allowance()));
     }
 
-    /// Tracks lease expiry, and records live members that failed as leaders, possibly because of a slow disk. Like
+    /// Tracks lease expiry, and records members that failed as leaders although they are alive or only suspected. Like
     /// members that crash often, they wait longer for leadership.
     pub(crate) fn track_lease_expiry(&mut self, node: &mut Node, now: Now) {
         let is_lease_active = node.acceptor.lease_until() > now.mono;
@@ -262,7 +266,7 @@ impl Succession {
         let holder = node.acceptor.holder().filter(|_| has_expired).map(|holder| holder.id.clone());
         let overdue_successor = self.expire_waits(is_lease_active, now.mono);
         for id in [holder, overdue_successor].into_iter().flatten() {
-            if node.peers.get(&id).is_some_and(|peer| peer.state == MemberState::Alive) {
+            if node.peers.is_member_live(&id) {
                 node.peers.record_failure(&id, now.mono);
             }
         }

@@ -397,11 +397,14 @@ impl Acceptor {
         self.durable_promise_count = self.durable_promise_count.max(number);
     }
 
+    /// Whether the current promise is on disk.
+    pub(crate) fn is_promise_durable(&self) -> bool {
+        self.durable_promise_count == self.promise_count || !self.rules.enforces(Rule::PromiseIsDurable)
+    }
+
     /// Whether the current promise is for this epoch and this process, and is on disk.
     pub(crate) fn has_durable_promise_to(&self, epoch: Epoch, holder: &Process) -> bool {
-        let is_durable =
-            self.durable_promise_count == self.promise_count || !self.rules.enforces(Rule::PromiseIsDurable);
-        is_durable && self.promised_epoch() == epoch && self.holder() == Some(holder)
+        self.is_promise_durable() && self.promised_epoch() == epoch && self.holder() == Some(holder)
     }
 
     /// Extends the lease from the time that the grant or renewal is sent (R12), and returns its duration. The duration

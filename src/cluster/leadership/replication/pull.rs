@@ -55,7 +55,7 @@ impl Replication {
         committed: Seq,
         now: Now,
     ) {
-        if self.buffered_page.as_ref().is_some_and(|page| page.epoch == epoch) || node.disk.is_full() {
+        if self.buffered_page.as_ref().is_some_and(|page| page.epoch == epoch) || node.disk.has_fault() {
             return;
         }
         let timeout = node.timing.retry * PULL_RETRIES + registers::comparison_time(node.acceptor.registers());
@@ -133,7 +133,7 @@ impl Replication {
         // Any other values are late responses to a claim, and come from a voter rather than a leader.
         let matches_request = |p: &mut PendingPull| p.epoch == epoch && p.round == round && p.from == *from;
         let Some(PendingPull { upto, first_bucket, .. }) = self.pending_pull.take_if(matches_request) else { return };
-        if !node.disk.is_full() {
+        if !node.disk.has_fault() {
             let (from, is_only_page) = (from.clone(), first_bucket == 0 && complete);
             self.store_page(
                 node,

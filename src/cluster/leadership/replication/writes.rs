@@ -273,9 +273,10 @@ impl Writes {
         self.pending.values().find(|write| write.id.is_some()).map(|write| write.appended_at)
     }
 
-    /// Returns the time since which the oldest pending batch has made no progress.
-    pub(crate) fn stalled_since(&self) -> Option<Duration> {
-        self.pending.values().map(|pending| pending.appended_at.max(self.recovery.acknowledged_at)).min()
+    /// Returns the time since which a batch that the leader has stored has made no progress.
+    pub(crate) fn waiting_for_others_since(&self, leader: &MemberId) -> Option<Duration> {
+        let stored = self.pending.values().find(|pending| pending.acks.contains(leader))?;
+        Some(stored.appended_at.max(self.recovery.acknowledged_at))
     }
 
     /// Returns when the pending writes time out, or `None` if no write is waiting for other voters.
@@ -296,6 +297,7 @@ impl Writes {
                 RECOVERY_TIMEOUT_MIN + registers::transfer_time(registers::estimated_batch_size(&oldest.entries)),
             )
         };
-        (needs_peer_acks && !quorum.is_single()).then(|| since + timeout.max(node.timing.grant * 8))
+        let timeout = timeout.max(node.timing.grant * 8) + node.disk.write_allowance();
+        (needs_peer_acks && !quorum.is_single()).then(|| since + timeout)
     }
 }

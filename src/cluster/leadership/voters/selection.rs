@@ -76,7 +76,9 @@ impl Selection<'_> {
         let proposed = step.applied_to(current);
         // To lose no write, a majority of the new set must have every register, and the new voter must have promised
         // this epoch: it responds to renewals and has applied all committed batches (R19).
-        let ready = proposed.0.iter().filter(|v| v.id == self.node.me.id || self.is_ready(v, now));
+        // The leader's own disk can be behind too.
+        let has_stored_all = self.node.acceptor.applied() >= self.committed;
+        let ready = proposed.0.iter().filter(|v| v.id == self.node.me.id && has_stored_all || self.is_ready(v, now));
         let ready: BTreeSet<MemberId> = ready.map(|v| v.id.clone()).collect_set();
         (!self.node.enforces(Rule::CatchUpBeforeVoterChange) || self.node.majority(&proposed).is_met_by(&ready))
             .then_some(step)

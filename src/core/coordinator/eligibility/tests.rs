@@ -262,6 +262,7 @@ impl Leader {
             retired: [].into(),
             readiness_obstacle: None,
             replication_faults: Vec::new(),
+            has_slow_disk: false,
             lower_id_explanation: None,
             cluster: None,
             has_live_lease: true,

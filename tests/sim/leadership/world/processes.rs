@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
+use quorate_core::cluster::DiskFault;
 use quorate_core::cluster::leadership::{Leadership, Output, Rules};
 use quorate_proto::message::{VOTERS_KEY, Voter};
 use quorate_proto::{BootNonce, Epoch, WriteVersion};
@@ -156,7 +157,7 @@ impl World {
             Input::RunsEnded(epoch) => machine.runs_ended(epoch, now),
             Input::Blob(hash) => machine.handle_blob(hash, now),
             Input::BlobGone(hash, from) => machine.handle_blob_failed(hash, from, true, now),
-            Input::DiskFull => machine.handle_disk_full("the disk is full", now),
+            Input::DiskFull => machine.handle_disk_fault(DiskFault::Full("the disk is full".to_owned()), now),
             Input::DiskOk => machine.handle_disk_ok(now),
         });
     }

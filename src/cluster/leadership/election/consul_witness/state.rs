@@ -206,7 +206,7 @@ impl ConsulWitness {
     /// Returns the change that the Consul witness key needs now, if any.
     fn needed_change(&self, node: &Node, election: &Election, now: Now) -> Option<Purpose> {
         let voters = node.voters();
-        if !node.uses_consul_witness() || voters.len() > 2 || !node.is_voter() || node.disk.is_full() {
+        if !node.uses_consul_witness() || voters.len() > 2 || !node.is_voter() || node.disk.has_fault() {
             return None;
         }
         if node.is_solo && node.enforces(Rule::ExitSoloMode) {
@@ -233,7 +233,9 @@ impl ConsulWitness {
             Role::Claiming(claiming) => claiming.is_unanswered(node.timing.retry, node.timing.grant, now),
             Role::Follower => !node.enforces(Rule::SoloWaitsForLease) && !node.is_solo,
         };
-        if needs_solo {
+        // If the key listed only an agent whose disk turns out to hang, the other agent could not take over.
+        let stall_timeout = node.timing.grant + node.disk.write_allowance();
+        if needs_solo && node.disk.stalled_since().is_none_or(|since| now.mono < since + stall_timeout) {
             return Some(Purpose::ListSelf);
         }
         (matches!(election.role, Role::Leading(_)) && !self.lists_all_voters(node)).then_some(Purpose::ListAllVoters)
