@@ -14,6 +14,7 @@
 
 mod autopilot;
 mod clients;
+mod disks;
 mod driver;
 mod faults;
 mod fleet;

@@ -368,10 +368,7 @@ impl World {
     fn persist(&mut self, host: usize, process_id: ProcessId, ticket: Ticket, changes: Vec<Change>) {
         let delay = self.rng.range(200, self.scenario.fsync);
         let real = self.real();
-        let disk = &mut self.hosts[host].disk;
-        let done = real.max(disk.busy_until) + delay;
-        disk.busy_until = done;
-        disk.pending.push_back((ticket, changes));
+        let done = self.hosts[host].disk.queue(ticket, changes, delay, real);
         self.at(done, SimEvent::DiskDone { host, life: process_id.life, ticket });
     }
 

@@ -213,6 +213,11 @@ impl World {
             return false;
         }
         let length = self.random_duration();
+        self.pause_for(host, flow, length);
+        true
+    }
+
+    pub(super) fn pause_for(&mut self, host: usize, flow: ClockState, length: SimTime) {
         self.trace(|| format!("n{} stands still for {length} us ({flow:?})", host + 1));
         let (pause, real, grant) = (self.next_pause(), self.real(), self.scenario.grant());
         let machine = &mut self.hosts[host];
@@ -227,7 +232,6 @@ impl World {
             machine.excused_until = real + length + 2 * grant;
         }
         self.after(length, SimEvent::Resume { host, pause });
-        true
     }
 
     pub(super) fn resume(&mut self, host: usize, pause: u32) {

@@ -39,6 +39,26 @@ impl Fleet {
             replace_after: TEN_MINUTES,
             ..Scenario::calm(Profile::Local, HOSTS)
         };
+        Self::with_scenario(ids, scenario, rules, seed)
+    }
+
+    /// Bootstraps a cluster with the default profile, which has no clients and starts no further runs.
+    pub(super) fn idle(ids: &str, seed: u64) -> Self {
+        let (ids, rarely): (Vec<_>, _) = (ids.split(' ').collect(), 1_000_000 * SECOND);
+        let scenario = Scenario {
+            bootstrap_voters: ids.len(),
+            request_interval: rarely,
+            run_interval: rarely,
+            drift: 0.002,
+            ..Scenario::calm(Profile::Lan, HOSTS)
+        };
+        let mut fleet = Self::with_scenario(&ids, scenario, Rules::default(), seed);
+        fleet.bootstrap().unwrap();
+        fleet.wait_until("the lowest ID leads", 30 * SECOND, |fleet| fleet.leader() == Some(ids[0])).unwrap();
+        fleet
+    }
+
+    fn with_scenario(ids: &[impl AsRef<str>], scenario: Scenario, rules: Rules, seed: u64) -> Self {
         let mut world = World::new(scenario, rules, seed, env_number("SIM_SEED").is_some());
         world.net.set_link(typical_link(&world.scenario));
         world.hosts.iter_mut().for_each(|host| host.is_provisioned = false);

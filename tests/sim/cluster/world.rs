@@ -410,7 +410,8 @@ impl World {
             voters.0.iter().any(|v| v.id == self.hosts[i].id && v.instance == self.hosts[i].disk.durable.instance)
         };
         let calm = self.corrupt == 0;
-        let healthy = |i: usize| calm && self.hosts[i].is_up() && self.hosts[i].disk.busy_until < real + 50 * MS;
+        let is_fast = |disk: &Disk| disk.extra_latency == 0 && disk.busy_until < real + 50 * MS;
+        let healthy = |i: usize| calm && self.hosts[i].is_up() && is_fast(&self.hosts[i].disk);
         let passes =
             |from, to| !self.cuts.contains(&(from, to)) && self.blocked.iter().all(|it| (it.0, it.1) != (from, to));
         let reach: Vec<u8> = (0..self.hosts.len()).map(|i| bits(&|j| passes(i, j) && passes(j, i))).collect();

@@ -10,7 +10,12 @@ use quorate_core::cluster::durable::Change;
 use quorate_core::cluster::output::Ticket;
 use quorate_proto::message::Value;
 
+use super::clock::SimTime;
 use super::rng::Rng;
+
+/// The writes that queue for an fsync of this length share it, as in the store. Faster writes stay separate, which
+/// gives a crash more places to strike.
+const SLOW_FSYNC: SimTime = 200_000;
 
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -20,6 +25,10 @@ pub(crate) struct Disk {
     pub(crate) pending: VecDeque<(Ticket, Vec<Change>)>,
     /// The earliest time at which a write can complete.
     pub(crate) busy_until: u64,
+    /// The time that each fsync takes in addition to the scenario's.
+    pub(crate) extra_latency: SimTime,
+    /// When the last slow fsync starts.
+    slow_fsync_at: SimTime,
     /// The disk is full.
     pub(crate) full: bool,
     /// Whether the process was notified that the disk is full.
@@ -28,16 +37,38 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn new(number: u32, durable: Durable) -> Self {
-        Self { number, durable, pending: VecDeque::new(), busy_until: 0, full: false, full_reported: false }
+        Self {
+            number,
+            durable,
+            pending: VecDeque::new(),
+            busy_until: 0,
+            extra_latency: 0,
+            slow_fsync_at: 0,
+            full: false,
+            full_reported: false,
+        }
+    }
+
+    /// Queues a write whose fsync takes `latency`, and returns when it completes.
+    pub(crate) fn queue(&mut self, ticket: Ticket, changes: Vec<Change>, latency: SimTime, now: SimTime) -> SimTime {
+        self.pending.push_back((ticket, changes));
+        if now >= self.slow_fsync_at {
+            let starts_at = self.busy_until.max(now);
+            self.busy_until = starts_at + latency + self.extra_latency;
+            if self.busy_until - starts_at >= SLOW_FSYNC {
+                self.slow_fsync_at = starts_at;
+            }
+        }
+        self.busy_until
     }
 
     /// Completes the oldest write and returns its ticket.
     pub(crate) fn complete(&mut self) -> Option<Ticket> {
         let (ticket, changes) = self.pending.pop_front()?;
+        self.durable.commits += u64::from(!changes.is_empty());
         for change in changes {
             change.apply(&mut self.durable);
         }
-        self.durable.commits += 1;
         Some(ticket)
     }
 

@@ -149,6 +149,11 @@ impl Scenario {
         Self { name: "hanging-first", first_fsync: Some(3 * SECOND), ..Self::three() }
     }
 
+    /// On every disk, a write often takes longer than a lease.
+    pub(crate) fn slow_disks() -> Self {
+        Self { name: "slow-disks", fsync: 1_500 * MS, fault_interval: 5 * SECOND, ..Self::three() }
+    }
+
     /// Agents claim simultaneously, leaders die while voters leave, and clocks run at their drift bound.
     pub(crate) fn successions() -> Self {
         Self { name: "successions", faults: SUCCESSIONS, extreme_drift: true, faults_end: 60 * SECOND, ..Self::five() }
@@ -308,6 +313,7 @@ impl Scenario {
             Self::mixed(),
             Self::slow_first(),
             Self::hanging_first(),
+            Self::slow_disks(),
             Self::successions(),
             Self::changing(),
             Self::founding(0),

@@ -111,10 +111,7 @@ impl World {
         self.trace(|| format!("n{} stores {ticket:?} {changes:?}", host + 1));
         let slowest = self.scenario.first_fsync.filter(|_| host == 0).unwrap_or(self.scenario.fsync);
         let delay = self.rng.range(200, slowest);
-        let disk = &mut self.hosts[host].disk;
-        let done = self.real.max(disk.busy_until) + delay;
-        disk.busy_until = done;
-        disk.pending.push_back((ticket, changes));
+        let done = self.hosts[host].disk.queue(ticket, changes, delay, self.real);
         self.at(done, SimEvent::DiskDone { host, life: who.life, ticket });
     }
 
