@@ -469,6 +469,9 @@ pub struct ClusterTaskBody {
     /// leaves none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_listener_warning: Option<String>,
+    /// Warnings about the task's targets whose `check` fails on every agent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub target_warnings: Vec<String>,
     /// Mistakes in the definition that let runs succeed with the wrong target or the wrong instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub definition_warnings: Vec<String>,

@@ -327,6 +327,7 @@ driver "terraform" {
 # target "fw-1" {
 #   max_parallel = 1
 #   min_interval = "0s"
+#   check        = "10.0.0.5:443"   # moves its tasks away from an agent that cannot connect. Default: no check
 # }
 
 # A recurring time window that tasks list in `only_in` or `never_in`.

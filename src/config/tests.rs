@@ -417,6 +417,13 @@ fn errors_in_other_blocks_are_reported() {
             "a `notify` block takes either `webhook` or `command`, not both",
         ),
         ("notify \"a b\" { command = [\"x\"] }".to_owned(), "\"a b\" is not a valid name for a `notify` block"),
+        (r#"target "a" { check = "10.0.0.5" }"#.to_owned(), "a target's `check` has no port"),
+        (r#"target "a" { check = "https://fw:443" }"#.to_owned(), "a target's `check` must not be a URL"),
+        (
+            r#"target "a" { check = ":443" }"#.to_owned(),
+            "a target's `check` has an invalid host name or IP address \"\"",
+        ),
+        (r#"target "a" { check = "fw:0" }"#.to_owned(), "a target's `check` must not use port 0"),
         ("max_parallel = 0".to_owned(), "`max_parallel` must be 1 or more"),
         (
             "consul { service_registration { default_check { address = \"x\" } } }".to_owned(),

@@ -274,7 +274,10 @@ impl Coordinator {
     pub fn handle_eligibility_reports(&mut self, reports: &BTreeMap<MemberId, EligibilityReport>, time: Time) {
         self.state.time = time;
         let ineligible = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
-        self.state.tasks.executors().set_ineligible(ineligible.collect_map());
+        self.state.tasks.executors().set_ineligible(ineligible.collect_map(), time.moment());
+        for (member, _) in reports.iter().filter(|(_, report)| report.runs_hang()) {
+            self.delegator.withdraw_hung_runs(member, &mut self.runs, &mut self.state);
+        }
         self.leadership.handle_eligibility_reports(reports, &mut self.state);
     }
 
@@ -366,6 +369,11 @@ impl Coordinator {
     /// Sets the targets and windows from this agent's configuration at startup.
     pub fn set_rollout_blocks(&mut self, blocks: RolloutBlocks) {
         self.state.tasks.set_rollout_blocks(blocks);
+    }
+
+    /// Returns the address of each target that has a `check` in this agent's configuration.
+    pub fn target_checks(&self) -> &BTreeMap<String, String> {
+        self.state.tasks.view().target_checks()
     }
 
     /// Starts a graceful shutdown, transferring leadership first.

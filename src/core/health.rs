@@ -10,6 +10,7 @@ mod problem;
 mod readiness;
 mod record;
 mod report;
+mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +24,8 @@ use quorate_proto::identity::AgentRole;
 pub use self::problem::{Problem, ProblemKind};
 pub use self::readiness::{EligibilityGate, ExpectedWork};
 pub use self::record::HealthRecord;
-pub use self::report::{CertificateValidity, Duty, MemberReport, Shortfalls, WitnessAccess};
+pub use self::report::{CertificateValidity, Duty, MemberReport, Observations, Shortfalls, WitnessAccess};
+pub use self::targets::TargetChecks;
 use crate::cluster::View;
 use crate::cluster::autopilot::faults;
 use crate::cluster::member::MemberState;
@@ -70,6 +72,8 @@ pub struct ClusterHealth {
     pub tolerance_when_healthy: usize,
     /// The failure tolerance after this agent has left and a learner has replaced it. `None` without a voter set.
     pub tolerance_after_leave: Option<usize>,
+    /// The targets whose `check` no agent passes. They are shown on their tasks, and are no problem of the cluster.
+    pub unreachable_targets: BTreeSet<String>,
 }
 
 impl ClusterHealth {
@@ -95,7 +99,17 @@ impl ClusterHealth {
         };
         let tolerance_after_leave = Tolerance::after_leave(view, &view.observer)
             .map(|votes| by_votes(votes).min(inputs.spare_workers(Some(&view.observer))));
-        Self { status, problems, tolerance_with_leader, tolerance_when_healthy, tolerance_after_leave }
+        let Observations { reached_targets, unreachable_targets, .. } =
+            Observations::union(inputs.live_agents().filter_map(|member| inputs.report(member)));
+        let unreachable_targets = &unreachable_targets - &reached_targets;
+        Self {
+            status,
+            problems,
+            tolerance_with_leader,
+            tolerance_when_healthy,
+            tolerance_after_leave,
+            unreachable_targets,
+        }
     }
 
     /// Returns how many machines, whichever they are, can fail while tasks keep running.

@@ -32,11 +32,13 @@ pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{ClosedWindow, TaskWindows, Window};
 use crate::definition::Rollout;
 
-/// An agent's `target` and `window` blocks. Only the leader's blocks take effect.
+/// An agent's `target` and `window` blocks. Only the leader's blocks take effect, but each agent uses its own `checks`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RolloutBlocks {
     /// The `target` blocks, by name.
     pub targets: BTreeMap<String, Target>,
+    /// The `host:port` of each target that has a `check`.
+    pub checks: BTreeMap<String, String>,
     /// The `window` blocks, by name.
     pub windows: BTreeMap<String, Window>,
 }

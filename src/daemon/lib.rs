@@ -203,7 +203,7 @@ async fn serve(
     clients: TemplateClients,
 ) -> Exit {
     log_startup(&settings);
-    let (settings, clients) = match providers::render_at_startup(settings, &env::utf8_vars(), clients).await {
+    let (settings, clients) = match providers::render_for_daemon(settings, &env::utf8_vars(), clients).await {
         Ok(rendered) => rendered,
         Err(error) => {
             tracing::error!("{error}");

@@ -1,5 +1,6 @@
 //! Renders the agent's own templates at startup, and each run's templates before that run.
 
+mod failures;
 mod stable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,18 +9,20 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
-use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
+use quorate_base::{clock, runtime};
 use quorate_config::{Settings, Sources};
 use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
     FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
-    render_local,
+    render_local, vault_templates,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
+
+use self::failures::FailedTemplates;
 
 /// The retry interval for fetching new Consul credentials from Vault.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +36,9 @@ pub(super) struct TemplateClients {
     vault: Option<Result<vault::Client, String>>,
     consul: Option<Result<consul::Client, String>>,
     keys: KnownKeys,
+    failed: FailedTemplates,
+    /// Runs wait for the Vault token file at least until this `Now::mono` time.
+    token_deadline: Duration,
 }
 
 /// The keys that this agent has read from Consul.
@@ -73,13 +79,19 @@ struct FetchedSecrets {
 }
 
 impl TemplateClients {
-    /// Connects to the configured Vault. [`render_at_startup`] adds the Consul client.
+    /// Connects to the configured Vault. [`connect_to_consul`] adds the Consul client.
     pub(super) async fn connect(sources: &Sources) -> Self {
         let vault = match &sources.vault {
             Some(vault) => Some(vault::Client::connect(vault).await.map_err(|error| error.to_string())),
             None => None,
         };
-        Self { vault, consul: None, keys: KnownKeys::default() }
+        Self {
+            vault,
+            consul: None,
+            keys: KnownKeys::default(),
+            failed: FailedTemplates::default(),
+            token_deadline: Duration::ZERO,
+        }
     }
 
     /// Revokes the remaining Vault leases.
@@ -105,7 +117,9 @@ impl TemplateClients {
         env: &BTreeMap<String, String>,
     ) -> Result<(RenderedTemplates<T>, FetchedSecrets), RenderError> {
         let fetched = Mutex::new(FetchedSecrets::default());
-        let rendered = render(templates, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await?;
+        let result = render(templates, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await;
+        self.failed.record(templates, result.as_ref().err());
+        let rendered = result?;
         self.keys.check_missing(&rendered.missing_keys)?;
         Ok((rendered, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
     }
@@ -173,7 +187,8 @@ impl RunTemplateRenderer {
                 leases: RunLeases::default(),
             });
         }
-        self.clients.wait_for_token(templates, RUN_TOKEN_TIMEOUT).await;
+        let timeout = self.clients.token_deadline.saturating_sub(clock::now().mono).max(RUN_TOKEN_TIMEOUT);
+        self.clients.wait_for_token(templates, timeout).await;
         let (rendered, FetchedSecrets { responses, stable, has_dynamic, leases }) =
             self.clients.render_templates(templates, &self.env).await?;
         let with_placeholders = if has_dynamic {
@@ -217,6 +232,14 @@ impl Secrets for RunTemplateRenderer {
         Box::pin(self.values(templates))
     }
 
+    fn has_failed(&self, template: &str) -> bool {
+        self.clients.failed.contains(template)
+    }
+
+    fn try_render<'a>(&'a self, template: &'a (TextLocation, String)) -> BoxFuture<'a, Result<(), RenderError>> {
+        Box::pin(async { self.clients.render_templates(template, &self.env).await.map(drop) })
+    }
+
     fn consul(&self) -> Option<&consul::Client> {
         self.clients.consul.as_ref()?.as_ref().ok()
     }
@@ -246,9 +269,44 @@ impl Templated for CredentialTemplates {
     }
 }
 
-/// Renders the Consul credentials, whose templates cannot read from Consul. Also renders the driver's templates once,
-/// so that errors are reported at startup, as in CTS. Those values are discarded, because each run reads them again.
+/// Prepares the clients for a command that exits after one pass. Renders the driver's templates, so that errors are
+/// reported at startup, as in CTS. Those values are discarded, because each run reads them again.
 pub(super) async fn render_at_startup(
+    settings: Settings,
+    env: &BTreeMap<String, String>,
+    clients: TemplateClients,
+) -> Result<(Settings, TemplateClients), RenderError> {
+    let (settings, clients) = Box::pin(connect_to_consul(settings, env, clients)).await?;
+    clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
+    clients.render_templates(&settings.terraform, env).await?;
+    Ok((settings, clients))
+}
+
+/// Like [`render_at_startup`], for an agent that keeps running. A secret of the driver that cannot be read only affects
+/// the tasks that use it.
+pub(super) async fn render_for_daemon(
+    settings: Settings,
+    env: &BTreeMap<String, String>,
+    clients: TemplateClients,
+) -> Result<(Settings, TemplateClients), RenderError> {
+    let (settings, mut clients) = Box::pin(connect_to_consul(settings, env, clients)).await?;
+    lookups(&settings.terraform, clients.vault.is_some())?;
+    let Err(error) = clients.render_templates(&settings.terraform, env).await else { return Ok((settings, clients)) };
+    // A secret that is missing a field also fails its template.
+    let vault_templates = vault_templates(settings.terraform.clone());
+    if matches!(&error, RenderError::Template(location, _) if vault_templates.iter().all(|(it, _)| it != location)) {
+        return Err(error);
+    }
+    tracing::warn!("{error}; this agent cannot run the tasks that use this value until it can be read");
+    // In a cluster, a run that waits this long would keep its task from an agent that has a token.
+    if settings.cluster.is_none() {
+        clients.token_deadline = clock::now().mono + STARTUP_TOKEN_TIMEOUT;
+    }
+    Ok((settings, clients))
+}
+
+/// Renders the Consul credentials, whose templates cannot read from Consul, and adds the Consul client.
+async fn connect_to_consul(
     mut settings: Settings,
     env: &BTreeMap<String, String>,
     mut clients: TemplateClients,
@@ -274,8 +332,6 @@ pub(super) async fn render_at_startup(
     if let Some(consul) = settings.sources.consul_for_tasks() {
         clients.consul = Some(consul::Client::new(consul).await.map_err(|error| error.to_string()));
     }
-    clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
-    clients.render_templates(&settings.terraform, env).await?;
     Ok((settings, clients))
 }
 

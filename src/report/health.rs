@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_core::coordinator::{BlockedTasks, Eligibility};
 use quorate_core::definition::SourceId;
-use quorate_core::health::MemberReport;
+use quorate_core::health::{MemberReport, Observations};
 use quorate_core::task::TaskName;
 use serde::{Deserialize, Serialize};
 
@@ -61,11 +61,17 @@ pub enum Dependency {
     Providers,
     /// The key that decrypts the stored tasks.
     StorageKey,
+    /// The ability to start another process.
+    Process,
+    /// The devices of the targets that have a `check`.
+    Target,
 }
 
 impl Dependency {
     /// The dependencies that serve the queries of tasks.
     pub const SOURCES: [Self; 2] = [Self::Consul, Self::Inventory];
+    /// The dependencies of every task.
+    pub const MACHINE: [Self; 2] = [Self::WorkingDir, Self::Process];
 
     /// Returns the check that covers this source.
     pub fn for_source(source: &SourceId) -> Self {
@@ -90,6 +96,8 @@ impl Dependency {
             Self::WorkingDir => "working-dir",
             Self::Providers => "providers",
             Self::StorageKey => "storage-key",
+            Self::Process => "process",
+            Self::Target => "target",
         }
     }
 
@@ -103,6 +111,8 @@ impl Dependency {
             Self::WorkingDir => "its `working_dir`",
             Self::Providers => "the providers",
             Self::StorageKey => "the stored data",
+            Self::Process => "new processes",
+            Self::Target => "the targets",
         }
     }
 }
@@ -137,6 +147,8 @@ pub struct DependencyChecks {
     pub awaited: BTreeSet<Dependency>,
     /// The tasks whose stored state is too new for this agent's Terraform.
     pub newer_states: Arc<Vec<String>>,
+    /// What this agent tells the others about devices and secrets.
+    pub observations: Observations,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
     pub delegates_runs: bool,
     /// The standby status, or `None` if this agent does not prepare tasks in advance.
@@ -156,11 +168,11 @@ pub struct StandbyReport {
 }
 
 impl DependencyChecks {
-    /// Returns the completed checks, each with its failure reason, if any.
+    /// Returns the completed checks, each with its failure reason, if any. `process` is listed only while it fails.
     pub fn results(&self) -> impl Iterator<Item = (Dependency, Option<&str>)> {
         self.by_dependency.iter().filter_map(|(dependency, result)| match result {
             CheckResult::Pending => None,
-            CheckResult::Passed => Some((*dependency, None)),
+            CheckResult::Passed => (*dependency != Dependency::Process).then_some((*dependency, None)),
             CheckResult::Failed(reason) => Some((*dependency, Some(reason.as_str()))),
         })
     }
@@ -182,7 +194,7 @@ impl DependencyChecks {
             Eligibility::Ineligible
         } else if !self.tasks_loaded || leader_checks().any(|(_, result)| *result == CheckResult::Pending) {
             Eligibility::Unknown
-        } else if leader_checks().any(|(dependency, _)| *dependency != Dependency::WorkingDir) {
+        } else if leader_checks().any(|(dependency, _)| !Dependency::MACHINE.contains(dependency)) {
             Eligibility::Eligible
         } else {
             Eligibility::Unneeded

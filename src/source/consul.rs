@@ -16,6 +16,7 @@ mod response;
 pub mod settings;
 mod socket_budget;
 mod source;
+mod watch_faults;
 pub mod watcher;
 mod watches;
 

@@ -271,6 +271,20 @@ pub fn local_errors(mut texts: impl Templated, env: &BTreeMap<String, String>) -
     errors
 }
 
+/// Returns the templates that use Vault, each with its location.
+pub fn vault_templates(mut texts: impl Templated) -> Vec<(TextLocation, String)> {
+    let mut templates = Vec::new();
+    let mut collect = |location: &TextLocation, text: &mut String| {
+        if template_lookups(text).is_ok_and(|required| required.iter().any(Lookup::is_vault)) {
+            templates.push((location.clone(), text.clone()));
+        }
+        Ok(())
+    };
+    // Only the visitor could fail.
+    texts.visit_strings(&mut collect).ok();
+    templates
+}
+
 /// The result of one evaluation of all templates.
 enum Round<T> {
     Done(RenderedTemplates<T>),

@@ -51,6 +51,7 @@ mod replication;
 mod requests;
 mod revisions;
 mod rollout;
+mod sick;
 mod snapshot;
 mod standby;
 mod state;

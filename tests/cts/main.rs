@@ -39,5 +39,6 @@ mod secured;
 mod services;
 mod state;
 mod sync;
+mod unreadable_secrets;
 mod vault;
 mod waiting;

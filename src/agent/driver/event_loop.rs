@@ -229,7 +229,7 @@ impl EventLoop {
                     self.coordinator.retry_candidates(time());
                     self.files.check(&self.coordinator, false);
                     self.execution.revisions.refresh_health_report(&self.coordinator, false);
-                    queues.probes.update_tasks(self.coordinator.registry());
+                    queues.probes.update_tasks(&self.coordinator);
                     if self.publisher.check_certificate() {
                         self.publish();
                     }

@@ -1,4 +1,4 @@
-//! Periodic health checks of the dependencies that tasks need: sources, Vault, Terraform and the local machine.
+//! Periodic health checks of the dependencies that tasks need: sources, Vault, Terraform, devices and the local machine.
 //!
 //! The leader and followers run the same checks, so that results are comparable. The leader collects them for the
 //! coordinator, which chooses the leader and executors, and publishes them for the cluster's health.
@@ -6,9 +6,12 @@
 mod dependencies;
 mod exchange;
 mod machine;
+mod observations;
 mod redefinition;
 mod repoll;
 mod requirements;
+mod targets;
+mod vault;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +19,8 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_core::coordinator::{BlockedTasks, EligibilityReport};
+use quorate_core::coordinator::{BlockedTasks, Coordinator, EligibilityReport, Mode};
 use quorate_core::health::HealthRecord;
-use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
 use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
@@ -29,10 +31,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use self::dependencies::{ProvidersProbe, SourceProbe, StorageKeyProbe, TerraformProbe, VaultProbe};
+use self::dependencies::{ProvidersProbe, SourceProbe, StorageKeyProbe, TerraformProbe};
 use self::exchange::ReportExchange;
-use self::machine::MachineProbe;
-use self::requirements::{Requirements, RequirementsTracker};
+use self::machine::{MachineProbe, ProcessProbe};
+use self::observations::SharedObservations;
+use self::requirements::{LocalFiles, Requirements, RequirementsTracker};
+use self::targets::TargetProbe;
+use self::vault::VaultProbe;
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
 use crate::member_health::MemberHealthService;
@@ -44,7 +49,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// This agent's dependency checks, which run until it stops.
 pub(super) struct Probes {
-    task_registry: watch::Sender<Option<TaskRegistry>>,
+    files: watch::Sender<Option<LocalFiles>>,
     pub(super) findings: watch::Receiver<DependencyChecks>,
     /// The reports of the members, while this agent is the leader.
     pub(super) eligibility_reports: mpsc::Receiver<BTreeMap<MemberId, EligibilityReport>>,
@@ -53,7 +58,8 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// Starts the checks. `member_health` is `None` on a standalone agent or witness, which runs no checks.
+    /// Starts the checks. `member_health` is `None` on a witness, which runs no checks, and on a standalone agent, which
+    /// checks only its targets.
     pub(super) fn start(
         settings: &Settings,
         peer: &PeerHandle,
@@ -61,7 +67,7 @@ impl Probes {
         registry: &Arc<Registry>,
         member_health: Option<Arc<MemberHealthService>>,
     ) -> Self {
-        let (task_registry_tx, task_registry_rx) = watch::channel(None);
+        let (files, mut files_rx) = watch::channel(None::<LocalFiles>);
         let (findings_tx, findings) = watch::channel(DependencyChecks {
             delegates_runs: execution.delegation_enabled,
             ..DependencyChecks::default()
@@ -71,12 +77,22 @@ impl Probes {
         if settings.network.is_some() {
             runtime::spawn(ReportExchange::new(peer, reports_tx, record_tx).run(member_health.clone()));
         }
+        let (runner, replica, views) = (execution.runner.clone(), peer.replica.clone(), peer.views.clone());
+        let executor = execution.delegation_enabled.then(|| settings.runs.executor.clone());
+        let (requirements_tx, requirements) = watch::channel(Arc::default());
+        let prepares_providers =
+            settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby;
+        let tracker = RequirementsTracker {
+            runner: runner.clone(),
+            reader: peer.task_reader.clone(),
+            executor: executor.clone(),
+            prepares_providers,
+            views: views.clone(),
+            target_checks: BTreeMap::new(),
+        };
+        let observations = SharedObservations { findings: findings_tx.clone(), record: health_record.clone(), views };
+        runtime::spawn(run_probe(TargetProbe::new(observations.clone()), requirements.clone(), findings_tx.clone()));
         if let Some(member_health) = member_health {
-            let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
-            let executor = execution.delegation_enabled.then(|| settings.runs.executor.clone());
-            let (requirements_tx, requirements) = watch::channel(Arc::default());
-            let prepares_providers =
-                settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby;
             if prepares_providers {
                 let dir = runner.terraform.standby_dir.clone();
                 runtime::spawn(run_probe(
@@ -85,12 +101,10 @@ impl Probes {
                     findings_tx.clone(),
                 ));
                 let file_loader = execution.revisions.file_loader.clone();
-                let standby = Standby { runner: runner.clone(), file_loader, dir, executor: executor.clone() };
+                let standby = Standby { runner: runner.clone(), file_loader, dir, executor };
                 runtime::spawn(standby.run(findings_tx.clone()));
             }
-            let (reader, views) = (peer.task_reader.clone(), peer.views.clone());
-            let tracker = RequirementsTracker { runner: runner.clone(), reader, executor, prepares_providers, views };
-            runtime::spawn(tracker.run(task_registry_rx, requirements_tx, findings_tx.clone()));
+            runtime::spawn(tracker.run(files_rx, requirements_tx, findings_tx.clone()));
             for dependency in Dependency::SOURCES {
                 let probe = SourceProbe { dependency, registry: registry.clone(), replica: replica.clone() };
                 runtime::spawn(run_probe(probe, requirements.clone(), findings_tx.clone()));
@@ -99,18 +113,27 @@ impl Probes {
             let machine_probe =
                 MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), findings_tx.clone());
             runtime::spawn(run_probe(machine_probe, requirements.clone(), findings_tx.clone()));
-            runtime::spawn(run_probe(VaultProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
+            runtime::spawn(run_probe(ProcessProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
+            let vault_probe = VaultProbe::new(runner.clone(), observations);
+            runtime::spawn(run_probe(vault_probe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(StorageKeyProbe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(track_newer_states(member_health.watch_files(), requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(TerraformProbe::new(runner, findings_tx.clone()), requirements, findings_tx));
+        } else if settings.network.is_none() && settings.mode == Mode::Daemon {
+            runtime::spawn(async move {
+                if files_rx.wait_for(|files| files.iter().any(|it| !it.target_checks.is_empty())).await.is_ok() {
+                    tracker.run(files_rx, requirements_tx, findings_tx).await;
+                }
+            });
         }
-        Self { task_registry: task_registry_tx, findings, eligibility_reports, health_record }
+        Self { files, findings, eligibility_reports, health_record }
     }
 
-    /// Updates the tasks to check. Call this periodically.
-    pub(super) fn update_tasks(&self, task_registry: &TaskRegistry) {
-        if !self.task_registry.is_closed() {
-            self.task_registry.send_replace(Some(task_registry.clone()));
+    /// Updates the tasks and targets to check. Call this periodically.
+    pub(super) fn update_tasks(&self, coordinator: &Coordinator) {
+        if !self.files.is_closed() {
+            let (registry, target_checks) = (coordinator.registry().clone(), coordinator.target_checks().clone());
+            self.files.send_replace(Some(LocalFiles { registry, target_checks }));
         }
     }
 }
@@ -121,12 +144,15 @@ struct ProbeResult {
     /// The error message, if the check failed.
     failure: Option<String>,
     blocked: BlockedTasks,
+    /// Whether more checks are needed before the first result can be trusted.
+    is_inconclusive: bool,
 }
 
 impl ProbeResult {
     /// Returns a failure that keeps this agent from executing these tasks.
     fn blocking_runs(reason: String, tasks: BTreeSet<TaskName>) -> Self {
-        Self { failure: Some(reason), blocked: BlockedTasks { as_executor: tasks, ..BlockedTasks::default() } }
+        let blocked = BlockedTasks { as_executor: tasks, ..BlockedTasks::default() };
+        Self { failure: Some(reason), blocked, is_inconclusive: false }
     }
 }
 
@@ -135,6 +161,11 @@ trait Probe {
     fn dependency(&self) -> Dependency;
 
     fn check(&mut self, requirements: &Arc<Requirements>) -> impl Future<Output = ProbeResult> + Send;
+
+    /// Completes when the next check should not wait for the interval.
+    fn due_early(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
 }
 
 /// Repeats a check while a task needs it, and publishes its results.
@@ -147,10 +178,13 @@ async fn run_probe<P: Probe>(
     while requirements.wait_for(|requirements| requirements.has(dependency)).await.is_ok() {
         let next_check_at = Instant::now() + PROBE_INTERVAL;
         let current_requirements = requirements.borrow_and_update().clone();
-        let ProbeResult { failure, blocked } = probe.check(&current_requirements).await;
+        let ProbeResult { failure, blocked, is_inconclusive } = probe.check(&current_requirements).await;
         let finding = failure.map_or(CheckResult::Passed, CheckResult::Failed);
         let blocked = Arc::new(blocked);
         findings_tx.send_if_modified(|findings| {
+            if is_inconclusive && findings.awaited.contains(&dependency) {
+                return false;
+            }
             let was_awaited = !requirements.has_changed().unwrap_or_default() && findings.awaited.remove(&dependency);
             let Some(last_finding) = findings.by_dependency.get_mut(&dependency) else { return false };
             if findings.blocked_by.insert(dependency, blocked.clone()) == Some(blocked) && *last_finding == finding {
@@ -168,6 +202,7 @@ async fn run_probe<P: Probe>(
         });
         tokio::select! {
             () = sleep_until(next_check_at) => {}
+            () = probe.due_early() => {}
             _ = requirements.changed() => {}
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_core::health::{
-    CertificateValidity, ClusterHealth, EligibilityGate, ExpectedWork, HealthRecord, MemberReport, ProblemKind,
-    Shortfalls, WitnessAccess,
+    CertificateValidity, ClusterHealth, EligibilityGate, ExpectedWork, HealthRecord, MemberReport, Observations,
+    ProblemKind, Shortfalls, WitnessAccess,
 };
 use quorate_proto::identity::AgentRole;
 use quorate_report::health::DependencyChecks;
@@ -23,6 +23,7 @@ pub(super) struct Verdict {
     shortfalls: Option<Shortfalls>,
     unintended_shortfalls: Option<Shortfalls>,
     expected_work: ExpectedWork,
+    observations: Observations,
     expiring_certificate: Option<i64>,
     /// The view index and storage failure of the current verdict. `None` after another input has changed.
     derived_from: Option<(u64, Option<&'static str>)>,
@@ -36,9 +37,11 @@ impl Verdict {
             ineligible_reason: None,
             gate: EligibilityGate::new(view, role),
             record: Arc::default(),
-            shortfalls: None,
+            // A witness runs no checks. Without a result, the leader would keep its last storage fault.
+            shortfalls: (role == AgentRole::Witness).then(Shortfalls::default),
             unintended_shortfalls: None,
             expected_work: ExpectedWork::default(),
+            observations: Observations::default(),
             expiring_certificate: None,
             derived_from: None,
         }
@@ -50,6 +53,7 @@ impl Verdict {
 
     pub(super) fn set_findings(&mut self, findings: &DependencyChecks) {
         self.expected_work = findings.scope.as_ref().map(|scope| scope.expected_work()).unwrap_or_default();
+        self.observations.clone_from(&findings.observations);
         self.unintended_shortfalls = findings.unintended_shortfalls();
         (self.shortfalls, self.derived_from) = (findings.shortfalls(), None);
     }
@@ -77,6 +81,7 @@ impl Verdict {
             placement: self.expected_work.placement(),
             expiring_certificate: self.expiring_certificate,
             witness: Some(WitnessAccess::from_view(view)),
+            observations: self.observations.clone(),
         };
         let unintended = if storage_failure.is_some() { &report.shortfalls } else { &self.unintended_shortfalls };
         self.ineligible_reason = self.gate.check(view, &self.record, unintended.as_ref(), self.expected_work);

@@ -31,6 +31,7 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     if task.enabled {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
         problems.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
+        problems.extend(task.target_warnings.iter().map(|text| warning("unreachable-target", text)));
         problems.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
         problems.extend(task.killed_listener_warning.iter().map(|text| warning("killed-listener", text)));
         problems.extend(task.definition_warnings.iter().map(|text| warning("definition", text)));

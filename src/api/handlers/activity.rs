@@ -90,6 +90,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         stale_sources: task.stale_sites.iter().map(Into::into).collect(),
         key_conflicts: task.conflicts.iter().map(ToString::to_string).collect(),
         killed_listener_warning: quorate_core::attempt::killed_listener_warning(&task.killed_listeners),
+        target_warnings: Vec::new(),
         definition_warnings: Vec::new(),
         source: task.source.clone(),
         providers: task.providers.clone(),

@@ -28,6 +28,10 @@ pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
     let task_bodies = selected_tasks.map(|task| {
         let mut body = task_body(task, tasks);
         if let Some(spec) = tasks.specs.get(&task.name) {
+            let unreachable = spec.run.rollout.targets.intersection(&cluster.health.unreachable_targets);
+            body.target_warnings = unreachable
+                .map(|name| format!("no agent that checks target {name:?} can connect to it: is the device down?"))
+                .collect();
             body.definition_warnings = context.handle.task_objects.status_warnings(spec);
         }
         if !requested_names.is_empty() {

@@ -98,6 +98,7 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
         "not-ready" => (Section::Notes, "Ready"),
         "notify-missing" => (Section::Notes, "Notify"),
         "registration" => (Section::Notes, "Consul"),
+        "slow-disk" => (Section::Notes, "Disk"),
         "source-failing" | "source-waiting" | "source-warning" => (Section::Notes, "Source"),
         "stale-source" => (Section::Notes, "Stale"),
         "state-not-saved" => (Section::Notes, "State"),
@@ -106,6 +107,7 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
         "tasks" => (Section::Notes, "Tasks"),
         "time-zones" => (Section::Notes, "Time"),
         "too-old" | "terraform-too-old" => (Section::Notes, "Too old"),
+        "unreachable-target" => (Section::Notes, "Target"),
         "witness" => (Section::Notes, "Witness"),
         _ => (Section::Notes, "Note"),
     }

@@ -106,6 +106,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         stale_sources: Vec::new(),
         key_conflicts: Vec::new(),
         killed_listener_warning: None,
+        target_warnings: Vec::new(),
         definition_warnings: Vec::new(),
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],

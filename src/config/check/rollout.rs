@@ -26,6 +26,8 @@ pub struct BlocksSummary {
 struct TargetSummary {
     max_parallel: u16,
     min_interval: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -46,20 +48,25 @@ pub struct RolloutSummary {
 
 impl BlocksSummary {
     pub(super) fn new(blocks: &RolloutBlocks) -> Self {
-        let target = |it: &Target| TargetSummary { max_parallel: it.max_parallel, min_interval: show(it.min_interval) };
+        let target = |name, it: &Target| TargetSummary {
+            max_parallel: it.max_parallel,
+            min_interval: show(it.min_interval),
+            check: blocks.checks.get(name).cloned(),
+        };
         let openings = |window: &Window| {
             let upcoming = window.openings(clock::wall().to_utc()).take(OPENINGS_SHOWN);
             upcoming.map(|[from, until]| Opening { from: format_time(from), until: format_time(until) }).collect()
         };
         Self {
-            targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(it))).collect_map(),
+            targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(name, it))).collect_map(),
             windows: blocks.windows.iter().map(|(name, it)| (name.clone(), openings(it))).collect_map(),
         }
     }
 
     pub(super) fn write(&self, out: &mut String) -> std::fmt::Result {
-        for (name, TargetSummary { max_parallel, min_interval }) in &self.targets {
-            writeln!(out, "target   {name}: {max_parallel} at a time, at least {min_interval} between starts")?;
+        for (name, TargetSummary { max_parallel, min_interval, check }) in &self.targets {
+            let check = check.as_ref().map_or_else(String::new, |address| format!(", checked at {address}"));
+            writeln!(out, "target   {name}: {max_parallel} at a time, at least {min_interval} between starts{check}")?;
         }
         for (name, openings) in &self.windows {
             writeln!(

@@ -84,7 +84,7 @@ raw! {
         terraform_cloud_workspace: Value = "terraform_cloud_workspace",
     }
     /// `target "<name>"`
-    RawTarget { max_parallel: u16 = "max_parallel", min_interval: Duration = "min_interval" }
+    RawTarget { max_parallel: u16 = "max_parallel", min_interval: Duration = "min_interval", check: String = "check" }
     /// `window "<name>"`
     RawWindow { cron: String = "cron", duration: Duration = "duration", timezone: String = "timezone" }
     /// `module_input "outputs"`

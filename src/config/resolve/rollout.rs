@@ -10,7 +10,7 @@ use quorate_core::definition::spec::{ModuleInput, TaskSpec, Work};
 use quorate_core::rollout::chain::{ChainError, Chains, has_instances};
 use quorate_core::rollout::{RolloutBlocks, Target, Window};
 
-use super::{ConfigContext, schedule};
+use super::{ConfigContext, address, schedule};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
@@ -28,7 +28,10 @@ type Names = Spanned<Vec<Spanned<String>>>;
 pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut Diagnostics) -> RolloutBlocks {
     let mut blocks = RolloutBlocks::default();
     for (name, entry) in by_name("target", raw.target.as_ref(), problems) {
-        blocks.targets.extend(target(entry, problems).map(|target| (name.to_owned(), target)));
+        let Some(raw) = RawTarget::read(&entry.value, &format!("target.{name}"), problems) else { continue };
+        let address = raw.check.as_ref().and_then(|check| check_address(check, problems));
+        blocks.checks.extend(address.map(|address| (name.to_owned(), address)));
+        blocks.targets.insert(name.to_owned(), target(raw, problems));
     }
     for (name, entry) in by_name("window", raw.window.as_ref(), problems) {
         blocks.windows.extend(window(entry, default_zone, problems).map(|window| (name.to_owned(), window)));
@@ -155,14 +158,31 @@ pub(super) fn warn_ignored_cli_args(
     }
 }
 
-fn target(entry: &Entry, problems: &mut Diagnostics) -> Option<Target> {
-    let raw = RawTarget::read(&entry.value, &format!("target.{}", entry.key), problems)?;
+/// Resolves a target's `check` to `host:port`.
+fn check_address(check: &Spanned<String>, problems: &mut Diagnostics) -> Option<String> {
+    let result = match address::split(&check.value) {
+        _ if check.value.contains('/') => Err("must not be a URL".to_owned()),
+        Ok((_, None)) => Err("has no port".to_owned()),
+        _ => address::seed(&check.value, 0),
+    };
+    let report = |reason| {
+        let diagnostic =
+            Diagnostic::error(format!("a target's `check` {reason}")).at(&check.span, "expected HOST:PORT");
+        problems.add(
+            diagnostic
+                .help("use the TCP address that the tasks connect to, such as \"10.0.0.5:443\" or \"[fd00::5]:443\""),
+        );
+    };
+    result.map_err(report).ok()
+}
+
+fn target(raw: RawTarget, problems: &mut Diagnostics) -> Target {
     if let Some(setting) = raw.max_parallel.as_ref().filter(|it| it.value == 0) {
         let diagnostic = Diagnostic::error("a target's `max_parallel` must be 1 or more");
         problems.add(diagnostic.at(&setting.span, "its tasks would never run").help("omit it to use the default of 1"));
     }
     let min_interval = raw.min_interval.map(|it| it.value).unwrap_or_default();
-    Some(Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval })
+    Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval }
 }
 
 fn window(entry: &Entry, default_zone: Option<&str>, problems: &mut Diagnostics) -> Option<Window> {

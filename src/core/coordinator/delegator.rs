@@ -136,6 +136,19 @@ impl Delegator {
         }
     }
 
+    /// Withdraws the runs of a member whose `working_dir` hangs, where another member can execute them.
+    pub(super) fn withdraw_hung_runs(&mut self, member: &MemberId, runs: &mut Runs, state: &mut State) {
+        let tasks = state.tasks.view();
+        let can_move = |it: &&Assignment| {
+            it.executor == *member
+                && tasks.spec(&it.task).is_some_and(|spec| tasks.has_other_executor(spec, member, state.time.now.mono))
+        };
+        let hung_runs: Vec<RunId> = self.delegations.all().filter(can_move).map(|it| it.run).collect();
+        for run in hung_runs {
+            self.withdraw(run, format!("the `working_dir` of {member} hangs"), runs, state);
+        }
+    }
+
     /// Responds to an executor. Any permission to run is derived from this live lease (D3). If `recovery` is `None`,
     /// this call takes over no runs from a previous leader.
     pub(super) fn handle_call(

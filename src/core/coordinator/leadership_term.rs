@@ -269,6 +269,12 @@ impl LeadershipState {
         reports: &BTreeMap<MemberId, EligibilityReport>,
         state: &mut State,
     ) {
+        if matches!(self.transfer_phase(), Some(TransferPhase::WaitingForRuns(_)))
+            && reports.get(&state.settings.local_id).is_some_and(EligibilityReport::runs_hang)
+        {
+            let reason = "its `working_dir` hangs, so the leadership transfer cannot wait for its runs".to_owned();
+            state.emit(Output::Cluster(ClusterCommand::Resign(reason)));
+        }
         let Some(term) = self.term.as_mut().filter(|term| term.transfer.is_none()) else { return };
         let view = state.view.clone();
         let time = state.time;

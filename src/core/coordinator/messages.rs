@@ -461,6 +461,8 @@ pub enum ClusterCommand {
     RunsStopped,
     /// Give up the lease permanently, for this reason. Runs may still be exiting.
     EndLease(String),
+    /// Step down now, for this reason. The next leader treats the runs like those of a failed leader.
+    Resign(String),
     /// All runs of the lost epoch have exited.
     RunsEnded(Epoch),
     /// Notify the voters that this scheduled command succeeded.
@@ -479,6 +481,7 @@ impl ClusterCommand {
             Self::PostponeTransfer(reason) => cluster.postpone_transfer(reason, now),
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(reason) => cluster.end_lease(&reason, now),
+            Self::Resign(reason) => cluster.resign(&reason, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
             Self::RunSucceeded(success) => cluster.report_success(success),
             Self::ForceLeave(member) => cluster.force_leave(&member, now),

@@ -6,7 +6,7 @@ use quorate_cluster::collections::Sort as _;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
-use super::report::{Duty, MemberReport};
+use super::report::{Duty, MemberReport, Observations};
 use crate::cluster::View;
 use crate::cluster::view::MemberView;
 
@@ -69,6 +69,12 @@ impl HealthRecord {
             entries.stable_sort_by_key(|(_, entry)| (!entry.is_precedent, !entry.has_problem()));
             self.members.extend(entries.into_iter().take(ENTRIES_MAX));
         }
+    }
+
+    /// Returns what the other live members have observed.
+    pub fn peer_observations(&self, view: &View) -> Observations {
+        let peers = view.members.iter().filter(|member| member.is_live() && member.id != view.observer);
+        Observations::union(peers.filter_map(|member| self.report(&member.id)))
     }
 
     pub(super) fn report(&self, member: &MemberId) -> Option<&MemberReport> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::View;
+use crate::extensible::is_default;
 use crate::ids::TaskName;
 use crate::revision::Digest;
 
@@ -15,7 +16,7 @@ const CERTIFICATE_WARNING_MAX: i64 = 14 * 86_400;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberReport {
-    /// What the agent cannot do. `None` until it has checked the cluster's tasks, and on a witness.
+    /// What the agent cannot do. `None` until it has checked the cluster's tasks.
     pub shortfalls: Option<Shortfalls>,
     /// The hash of the tasks whose `run_on` selects the agent, if there are any.
     pub placement: Option<Digest>,
@@ -23,6 +24,33 @@ pub struct MemberReport {
     pub expiring_certificate: Option<i64>,
     /// The agent's access to the Consul witness. `None` for an earlier release.
     pub witness: Option<WitnessAccess>,
+    /// What the agent found out about devices and secrets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub observations: Observations,
+}
+
+/// Findings that other agents compare with their own, to tell a local fault from a shared one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Observations {
+    /// The targets whose latest check succeeded.
+    pub reached_targets: BTreeSet<String>,
+    /// The targets whose checks keep failing.
+    pub unreachable_targets: BTreeSet<String>,
+    /// The tasks that use a Vault secret that could not be read.
+    pub tasks_without_secret: BTreeSet<TaskName>,
+}
+
+impl Observations {
+    /// Returns everything that any of these agents observed.
+    pub(super) fn union<'a>(reports: impl Iterator<Item = &'a MemberReport>) -> Self {
+        reports.map(|report| report.observations.clone()).fold(Self::default(), |mut all, next| {
+            all.reached_targets.extend(next.reached_targets);
+            all.unreachable_targets.extend(next.unreachable_targets);
+            all.tasks_without_secret.extend(next.tasks_without_secret);
+            all
+        })
+    }
 }
 
 /// Something that an agent may have to do.

@@ -199,6 +199,11 @@ impl Assigner {
         is_changed
     }
 
+    /// Returns each member with each task that it is ineligible for.
+    pub(super) fn ineligible(&self) -> impl Iterator<Item = (&MemberId, &TaskName)> {
+        self.ineligible.iter().flat_map(|(member, tasks)| tasks.iter().map(move |task| (member, task)))
+    }
+
     fn is_eligible(&self, task: &str, member: &MemberId) -> bool {
         self.ineligible.get(member).is_none_or(|tasks| !tasks.contains(base_task_name(task)))
     }

@@ -28,7 +28,7 @@ use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
-use super::report::RunResult;
+use super::report::{RunEvent, RunResult};
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::{Fingerprint, digest};
@@ -581,6 +581,15 @@ impl TaskState {
             self.schedule.next_retry = previous.or_else(|| self.retry_due(at));
         }
         self.schedule.next_retry != previous
+    }
+
+    /// Whether the latest run failed on this member, and could be repeated now. A scheduled command waits for its next
+    /// scheduled time.
+    pub(super) fn has_failed_on(&self, member: &MemberId) -> bool {
+        self.last_run.executor.as_ref() == Some(member)
+            && self.history.latest().is_some_and(RunEvent::is_failure)
+            && self.may_retry()
+            && !self.definition.spec.runs_only_on_schedule()
     }
 
     /// Whether a failed task can be retried: it is idle and has no long-lived obstacle.

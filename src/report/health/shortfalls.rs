@@ -121,6 +121,8 @@ impl Dependency {
             Self::WorkingDir => "cannot write to its working_dir",
             Self::Providers => "cannot start providers from its noexec working_dir",
             Self::StorageKey => "cannot decrypt the stored data",
+            Self::Process => "cannot start a process",
+            Self::Target => "cannot reach a device that another agent reaches",
         }
     }
 }

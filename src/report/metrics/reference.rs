@@ -158,6 +158,8 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Dependency::WorkingDir,
         Dependency::Providers,
         Dependency::StorageKey,
+        Dependency::Process,
+        Dependency::Target,
     ]
     .map(|dependency| (dependency, CheckResult::Passed))
     .into();

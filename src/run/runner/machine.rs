@@ -1,15 +1,21 @@
-//! Detects a task's missing prerequisites on this machine, without starting a process or querying a server.
+//! Detects a task's missing prerequisites on this machine, without running the task or querying a server.
 //!
 //! A failed check only makes the cluster prefer another agent. It never blocks a run that no other agent would accept.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::RwLock;
+use std::thread;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::directory::DirectoryError;
 use quorate_terraform::template;
 use rustix::fs::{Access, StatVfsMountFlags};
+use rustix::io::Errno;
 
 use super::Runner;
 use super::run_user::{RunUser, RunUserError};
@@ -34,6 +40,9 @@ pub enum MachineError {
     /// The directory's disk has less than this many KiB free.
     #[error("the disk containing {0} is full: less than {1} KiB are free")]
     DiskFull(PathBuf, u64),
+    /// A write to a task directory in this one failed. Every token may read this message, so it omits the task.
+    #[error("a write to a task directory in {0} failed: {1}")]
+    Write(PathBuf, String),
     /// The directory's disk is out of inodes.
     #[error("the disk containing {0} is full: no free inodes")]
     NoInode(PathBuf),
@@ -42,6 +51,11 @@ pub enum MachineError {
         "providers cannot start from {0}, because its file system is mounted with noexec: remount it, or move `working_dir`"
     )]
     NoExec(PathBuf),
+    /// No process can be created.
+    #[error(
+        "cannot start a process: {0}; check the free memory and the process limit (`TasksMax`, `pids.max`, `ulimit -u`)"
+    )]
+    NoProcess(String),
     /// An interpreter's script is missing.
     #[error("script {0} not found")]
     NoScript(String),
@@ -127,6 +141,48 @@ pub fn check_writable(dir: &Path) -> Result<(), MachineError> {
         return Err(MachineError::NoInode(dir.to_owned()));
     }
     Ok(())
+}
+
+/// Syncs a small unnamed file on each file system that has one of these directories, or would have it. Returns the
+/// directories for which that failed. Blocks for as long as a file system hangs.
+pub fn test_writes<'a>(dirs: impl Iterator<Item = &'a Path>) -> BTreeMap<&'a Path, MachineError> {
+    let write = |dir: &Path| {
+        let mut file = tempfile::tempfile_in(dir)?;
+        file.write_all(b"\n").and_then(|()| file.sync_data())
+    };
+    let mut by_device = BTreeMap::new();
+    let failure = |dir: &'a Path| {
+        let (existing, metadata) = dir.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
+        // `check_directory` reports missing permissions and space, for only the tasks that they affect.
+        if !by_device.contains_key(&metadata.dev()) {
+            check_writable(existing).ok()?;
+        }
+        let error = by_device.entry(metadata.dev()).or_insert_with(|| write(existing)).as_ref().err()?;
+        Some((dir, MachineError::Write(dir.parent().unwrap_or(dir).to_owned(), error.to_string())))
+    };
+    dirs.filter_map(failure).collect_map()
+}
+
+/// Checks that this machine can create a process. That happens before the program is looked up, so it may be missing.
+/// This needs no blocking thread, which could not be created either.
+pub async fn check_process() -> Result<(), MachineError> {
+    let mut command = tokio::process::Command::new("/bin/true");
+    match command.env_clear().stdin(Stdio::null()).status().await {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::AGAIN | Errno::NOMEM)) => {
+            Err(MachineError::NoProcess(error.to_string()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that there is room for this many more processes or threads, which count toward the same limits.
+pub fn check_spare_processes(count: usize) -> Result<(), MachineError> {
+    let gate = RwLock::new(());
+    thread::scope(|scope| {
+        let _closed = gate.write();
+        let start = |_| thread::Builder::new().stack_size(64 << 10).spawn_scoped(scope, || drop(gate.read())).map(drop);
+        (0..count).try_for_each(start).map_err(|error| MachineError::NoProcess(error.to_string()))
+    })
 }
 
 /// Checks that providers could be started from this directory.

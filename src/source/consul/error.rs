@@ -116,6 +116,16 @@ impl ConsulError {
         matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_) | Self::OpenFileLimit(_))
     }
 
+    /// Whether no response arrived from Consul, although nothing rejected the request.
+    pub(super) fn is_unanswered(&self) -> bool {
+        match self {
+            Self::Unreachable { is_closed, .. } => !is_closed,
+            Self::Timeout(_) | Self::Response { status: 504, .. } => true,
+            Self::Service(_, cause) | Self::PermissionCheck(cause) => cause.is_unanswered(),
+            _ => false,
+        }
+    }
+
     /// Whether Consul or a proxy rejected the request because of a rate limit.
     pub(super) fn is_rate_limit(&self) -> bool {
         matches!(self, Self::Response { .. }) && Limit::from_error(&self.to_string()) == Some(Limit::RequestRate)

@@ -27,7 +27,7 @@ const INFERENCE_DELAY: Duration = Duration::from_secs(30);
 const KEYS_MAX: usize = 8;
 
 /// The queries that could not be watched, each with the reason.
-type Failures = BTreeMap<ConsulQuery, ConsulError>;
+pub(super) type Failures = BTreeMap<ConsulQuery, ConsulError>;
 
 /// Caches the last check of the token's permissions.
 #[derive(Debug, Default)]

@@ -13,6 +13,7 @@ use quorate_core::task::SeenNames;
 use tokio::sync::{Mutex, mpsc};
 
 use super::probe::Probe;
+use super::watch_faults::WatchFaults;
 use super::{Client, ConsulError, Settings, Watcher};
 use crate::{Health, ProbeFailure, Resources, Source, Update};
 
@@ -21,7 +22,7 @@ use crate::{Health, ProbeFailure, Resources, Source, Update};
 pub struct Consul {
     watcher: Watcher,
     address: String,
-    probe: Mutex<Probe>,
+    probe: Mutex<(Probe, WatchFaults)>,
 }
 
 impl Consul {
@@ -99,10 +100,9 @@ impl Source for Consul {
     ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
             let queries = queries.iter().filter_map(as_consul_query).collect_set();
-            let mut failures = self.probe.lock().await.check(self.client(), queries, last_inputs).await;
-            // The probe uses reserved file descriptors, so it does not hit the watches' limit itself.
-            let faults = self.watcher.health().faults.into_iter();
-            failures.extend(faults.filter(|(_, error)| matches!(error, ConsulError::OpenFileLimit(_))));
+            let (probe, watch_faults) = &mut *self.probe.lock().await;
+            let mut failures = probe.check(self.client(), queries.clone(), last_inputs).await;
+            watch_faults.add_to(&mut failures, self.watcher.health().faults, &queries, self.client()).await;
             let Some(fault) = failures.values().next().cloned().map(QueryFault::new) else { return Ok(()) };
             Err(ProbeFailure { fault, queries: failures.into_keys().map(Query::Consul).collect_set() })
         })

@@ -60,6 +60,7 @@ pub(super) fn blocks() -> RolloutBlocks {
     RolloutBlocks {
         targets: [(APPLIANCE.to_owned(), target)].into(),
         windows: [(WINDOW.to_owned(), window), super::advice::freeze()].into(),
+        ..RolloutBlocks::default()
     }
 }
 

@@ -147,7 +147,7 @@ impl World {
         }
     }
 
-    fn fill_disk(&mut self, host: usize, duration: SimTime) {
+    pub(super) fn fill_disk(&mut self, host: usize, duration: SimTime) {
         let Some(life) = self.life_of(host) else { return };
         self.hosts[host].disk.busy_until = self.hosts[host].disk.busy_until.max(self.now + duration);
         self.deliver_after(life, 0, move |world| {

@@ -2,6 +2,8 @@
 //!
 //! - "healthy": if nothing is broken, also after a rollout, every agent reports `healthy` and the full tolerance.
 //! - "tolerance": if an agent that replicates reports a tolerance of N, tasks still run after the loss of N agents.
+//! - "slow disks": a stall of five seconds, and one-second writes on all disks, cause no election and stop no task.
+//! - "one fault": a change is applied despite any one machine's fault, which includes a hung or full disk.
 //! - "rollout": an agent that cannot read the source, which all others can, does not become ready.
 
 use quorate_core::coordinator::Coordinator;
@@ -38,14 +40,23 @@ impl World {
             self.roll_out()?;
         }
         self.run_until(self.now + QUIET)?;
+        if self.rng.percent(50) {
+            self.slow_down_disks()?;
+        }
         for life in self.running() {
             let health = self.health_of(life);
             let is_healthy =
                 health.status == HealthStatus::Healthy && health.failure_tolerance() == self.scenario.agents / 2;
             self.expect("healthy", is_healthy, || format!("n{} reports {health:?}", life.host + 1))?;
         }
-        for _ in 0..self.rng.index(4) {
+        let faults = self.rng.index(4);
+        for _ in 0..faults {
             self.break_something();
+        }
+        // Otherwise the cluster stays idle, and has to find the fault without a write.
+        if faults == 1 && self.rng.percent(50) {
+            let is_applied = self.applies_change()?;
+            self.expect("one fault", is_applied, || "a change is not applied".to_owned())?;
         }
         self.run_until(self.now + QUIET)?;
         self.lose_tolerated_agents()
@@ -80,15 +91,48 @@ impl World {
         Ok(())
     }
 
+    /// Stalls one disk, or makes all disks slow for good.
+    fn slow_down_disks(&mut self) -> Result<(), Violation> {
+        let (leaders, running) = (self.stats.get("leaders"), self.running());
+        let (are_all_slow, witness_changes) = (self.rng.percent(50), self.stats.get("changes of the witness"));
+        if are_all_slow {
+            self.trace(|| "all disks are slow".to_owned());
+            self.hosts.iter_mut().for_each(|host| host.disk.extra_latency = SECOND);
+        } else {
+            let host = running[self.rng.index(running.len())].host;
+            self.trace(|| format!("the disk of n{} stalls", host + 1));
+            self.hosts[host].disk.busy_until = self.now + 5 * SECOND;
+        }
+        let is_applied = self.applies_change()?;
+        self.run_until(self.now + 15 * SECOND)?;
+        let drops_voter = are_all_slow && self.stats.get("changes of the witness") > witness_changes;
+        self.expect("slow disks", !drops_voter, || "the Consul witness listed only one voter".to_owned())?;
+        let elections = self.stats.get("leaders") - leaders;
+        self.expect("slow disks", is_applied && elections == 0, || {
+            format!("{elections} elections, applied: {is_applied}")
+        })
+    }
+
+    /// Changes the source, and returns whether that is applied in time.
+    fn applies_change(&mut self) -> Result<bool, Violation> {
+        self.consul += 1;
+        self.notify_watches();
+        self.becomes(LIMIT, |world| {
+            world.checks.applied.iter().any(|(task, value)| task.0 == MODULE && *value == world.consul)
+        })
+    }
+
     fn break_something(&mut self) {
         let running = self.running();
         let Some(ProcessId { host, .. }) = running.get(self.rng.index(running.len().max(1))).copied() else { return };
-        let fault = self.rng.index(7);
+        let fault = self.rng.index(10);
         self.trace(|| format!("fault {fault} on n{}", host + 1));
         match fault {
             0 | 1 => self.shut_down(host, fault == 0),
             2 => self.isolate(host, NEVER, true),
             3 => self.witness.down_until = NEVER,
+            4 | 5 => self.hosts[host].disk.busy_until = NEVER,
+            6 => self.fill_disk(host, NEVER),
             _ => drop(self.outages.disconnected.insert(host)),
         }
     }
@@ -107,11 +151,7 @@ impl World {
             self.shut_down(lost.host, false);
         }
         self.stats.count("tolerated losses");
-        self.consul += 1;
-        self.notify_watches();
-        let is_applied =
-            |world: &Self| world.checks.applied.iter().any(|(task, value)| task.0 == MODULE && *value == world.consul);
-        let keeps_running = self.becomes(LIMIT, is_applied)?;
+        let keeps_running = self.applies_change()?;
         self.expect("tolerance", keeps_running, || {
             format!("the tolerance was {tolerance}, but {survivors:?} run no task")
         })
@@ -139,9 +179,8 @@ impl World {
         let work = self.outages.disconnected.get(&life.host).map(|_| Duty::Task(MODULE.into())).into_iter().collect();
         MemberReport {
             shortfalls: Some(Shortfalls { work, cause: "cannot read from Consul".to_owned() }),
-            placement: None,
-            expiring_certificate: None,
             witness: Some(WitnessAccess::from_view(self.cluster_of(life).view())),
+            ..MemberReport::default()
         }
     }
 

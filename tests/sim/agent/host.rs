@@ -398,14 +398,13 @@ impl World {
 
     fn handle_cluster_output(&mut self, life: ProcessId, output: cluster::Output) {
         let host = life.host;
+        // Storing a large value syncs its file and its directory.
+        let fetch_time = 5 * MS + 2 * self.hosts[host].disk.extra_latency;
         match output {
             cluster::Output::Transmit { to, plaintext } => self.transmit(host, to, plaintext),
             cluster::Output::Persist { ticket, changes } => {
                 let (now, delay) = (self.now, self.rng.range(200, 4 * MS));
-                let disk = &mut self.hosts[host].disk;
-                disk.busy_until = disk.busy_until.max(now) + delay;
-                disk.pending.push_back((ticket, changes));
-                let delay = disk.busy_until - now;
+                let delay = self.hosts[host].disk.queue(ticket, changes, delay, now) - now;
                 self.after(delay, move |world| {
                     if world.process(life).is_some() {
                         assert_eq!(world.hosts[host].disk.complete(), Some(ticket));
@@ -415,7 +414,7 @@ impl World {
                     }
                 });
             }
-            cluster::Output::Fetch { hash, from, .. } => self.deliver_after(life, 5 * MS, move |world| {
+            cluster::Output::Fetch { hash, from, .. } => self.deliver_after(life, fetch_time, move |world| {
                 let is_connected = world.is_connected(host, host_of(from)) && world.life_of(host_of(from)).is_some();
                 if is_connected && world.hosts[host_of(from)].disk.durable.blobs.contains(&hash) {
                     world.store_blob(life, hash);

@@ -1,4 +1,4 @@
-//! Health checks for sources, Vault, Terraform, providers and the storage key. Each reports which tasks a failure affects.
+//! Health checks for sources, Terraform, providers and the storage key. Each reports which tasks a failure affects.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +15,7 @@ use quorate_core::task::seen_names;
 use quorate_peer::replica::Replica;
 use quorate_report::health::{Dependency, DependencyChecks};
 use quorate_run::runner::{Runner, machine};
-use quorate_source::{ProbeFailure, Registry, vault};
+use quorate_source::{ProbeFailure, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -66,44 +66,7 @@ impl Probe for SourceProbe {
         for task in &requirements.tasks {
             blocked.add_failed_queries(&task.spec, &task.queries.intersection(&failed_queries).collect::<Vec<_>>());
         }
-        ProbeResult { failure, blocked }
-    }
-}
-
-/// Checks Vault, and the permissions of this agent's token.
-pub(super) struct VaultProbe {
-    runner: Arc<Runner>,
-    probe: vault::Probe,
-}
-
-impl VaultProbe {
-    pub(super) fn new(runner: Arc<Runner>) -> Self {
-        Self { runner, probe: vault::Probe::default() }
-    }
-
-    /// Checks access to each secret. An `Err` affects every task that uses Vault.
-    async fn check_secrets(&mut self, requirements: &Requirements) -> Result<ProbeResult, String> {
-        let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
-        let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
-        let Ok(response) = timeout(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await else {
-            return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
-        };
-        let denied = response.map_err(|error| error.to_string())?;
-        let Some(reason) = denied.values().next() else { return Ok(ProbeResult::default()) };
-        let tasks = requirements.task_names_where(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
-        Ok(ProbeResult::blocking_runs(reason.to_string(), tasks))
-    }
-}
-
-impl Probe for VaultProbe {
-    fn dependency(&self) -> Dependency {
-        Dependency::Vault
-    }
-
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
-        self.check_secrets(requirements)
-            .await
-            .unwrap_or_else(|reason| block_dependent_tasks(self.dependency(), reason, requirements))
+        ProbeResult { failure, blocked, ..ProbeResult::default() }
     }
 }
 
@@ -188,11 +151,19 @@ impl Probe for StorageKeyProbe {
 
     async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
         let failure = requirements.read_error.clone();
-        ProbeResult { blocked: BlockedTasks { cannot_decrypt: failure.is_some(), ..BlockedTasks::default() }, failure }
+        ProbeResult {
+            blocked: BlockedTasks { cannot_decrypt: failure.is_some(), ..BlockedTasks::default() },
+            failure,
+            ..ProbeResult::default()
+        }
     }
 }
 
-fn block_dependent_tasks(dependency: Dependency, reason: String, requirements: &Requirements) -> ProbeResult {
+pub(super) fn block_dependent_tasks(
+    dependency: Dependency,
+    reason: String,
+    requirements: &Requirements,
+) -> ProbeResult {
     ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.dependencies.contains(&dependency)))
 }
 

@@ -1,20 +1,33 @@
-//! Periodically checks `working_dir` and each task's requirements on the local machine and configuration.
+//! Periodically checks `working_dir`, process creation, and each task's requirements on the local machine and configuration.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use quorate_base::runtime::{self, BlockingTask};
 use quorate_core::task::TaskName;
 use quorate_report::health::{Dependency, DependencyChecks};
 use quorate_run::runner::Runner;
-use quorate_run::runner::machine::{self, MachineCheck};
+use quorate_run::runner::machine::{self, MachineCheck, MachineError};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::redefinition::Redefinition;
 use super::requirements::Requirements;
-use super::{PROBE_INTERVAL, Probe, ProbeResult};
+use super::{Probe, ProbeResult};
+
+/// The check fails after this long, which outlasts the usual storage stall. After a second timeout, every agent has
+/// reported a fault that they share, and the runs of an agent that is alone with it can be given up.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The fewest threads that Terraform and one provider use.
+const MODULE_THREADS: usize = 16;
+/// A shell with a short pipeline.
+const COMMAND_PROCESSES: usize = 4;
+/// How long a successful test of those numbers stays valid, which keeps an idle agent cheap.
+const HEADROOM_INTERVAL: Duration = Duration::from_secs(18);
 
 /// A description of the unmet local requirements, by task.
 type UnmetRequirements = BTreeMap<TaskName, String>;
@@ -26,18 +39,26 @@ pub(super) struct MachineProbe {
     findings: watch::Sender<DependencyChecks>,
     /// A check that timed out. No other starts until it finishes, so a hung disk blocks only one thread.
     pending_check: Option<BlockingTask<(ProbeResult, UnmetRequirements)>>,
+    /// Whether the current check has finished its writes. Runs may not depend on what it waits for after that.
+    has_written: Arc<AtomicBool>,
 }
 
 impl MachineProbe {
     pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, findings: watch::Sender<DependencyChecks>) -> Self {
-        Self { runner, working_dir, findings, pending_check: None }
+        Self { runner, working_dir, findings, pending_check: None, has_written: Arc::default() }
     }
 
     fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<(ProbeResult, UnmetRequirements)> {
         let runner = self.runner.clone();
         let working_dir = self.working_dir.clone();
         let delegation_enabled = self.findings.borrow().delegates_runs;
-        runtime::spawn_blocking(move || check_tasks(&runner, &working_dir, &requirements, delegation_enabled))
+        let has_written = self.has_written.clone();
+        has_written.store(false, Ordering::Relaxed);
+        runtime::spawn_blocking(move || {
+            let result = check_directories(&working_dir, &requirements);
+            has_written.store(true, Ordering::Relaxed);
+            check_tasks(&runner, result, &requirements, delegation_enabled)
+        })
     }
 
     /// Logs what has changed, and keeps the reasons for `quorate status`.
@@ -61,11 +82,19 @@ impl Probe for MachineProbe {
     }
 
     async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let has_timed_out = self.pending_check.is_some();
         let mut check = self.pending_check.take().unwrap_or_else(|| self.spawn_check(requirements.clone()));
-        let Ok(join_result) = tokio::time::timeout(PROBE_INTERVAL, &mut check).await else {
+        let Ok(join_result) = tokio::time::timeout(TIMEOUT, &mut check).await else {
             self.pending_check = Some(check);
-            let reason = format!("checking the task files timed out after {} seconds", PROBE_INTERVAL.as_secs());
-            return ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.runs_here));
+            let (dir, seconds) = (self.working_dir.display(), TIMEOUT.as_secs());
+            let reason = format!("checking `working_dir` ({dir}) and the task files timed out after {seconds} seconds");
+            let mut result = ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.runs_here));
+            if !self.has_written.load(Ordering::Relaxed) {
+                // Even with delegation, a leader can give up its own runs only together with its lease.
+                result.blocked.as_leader = result.blocked.as_executor.clone();
+                result.blocked.runs_hang = has_timed_out;
+            }
+            return result;
         };
         let (probe_result, unmet) = join_result.unwrap_or_default();
         self.publish(unmet);
@@ -73,14 +102,44 @@ impl Probe for MachineProbe {
     }
 }
 
-/// Checks each task's local requirements. Performs blocking disk I/O.
-fn check_tasks(
-    runner: &Runner,
-    working_dir: &Path,
-    requirements: &Requirements,
-    delegation_enabled: bool,
-) -> (ProbeResult, UnmetRequirements) {
-    let mut probe_result = ProbeResult::default();
+/// Checks that this machine can start the processes of runs.
+pub(super) struct ProcessProbe {
+    runner: Arc<Runner>,
+    /// Whether there was room for a whole run, and when that was tested.
+    headroom: Option<(Result<(), MachineError>, Instant)>,
+}
+
+impl ProcessProbe {
+    pub(super) fn new(runner: Arc<Runner>) -> Self {
+        Self { runner, headroom: None }
+    }
+
+    /// Checks that there is room for a whole run. An active run may be using that room, so the last result then stays.
+    fn check_headroom(&mut self, requirements: &Requirements) -> Result<(), MachineError> {
+        let is_due =
+            self.headroom.as_ref().is_none_or(|(result, at)| result.is_err() || at.elapsed() >= HEADROOM_INTERVAL);
+        if is_due && self.runner.processes.guardian.running().is_empty() {
+            let count = if requirements.has(Dependency::Terraform) { MODULE_THREADS } else { COMMAND_PROCESSES };
+            self.headroom = Some((machine::check_spare_processes(count), Instant::now()));
+        }
+        self.headroom.as_ref().map_or(Ok(()), |(result, _)| result.clone())
+    }
+}
+
+impl Probe for ProcessProbe {
+    fn dependency(&self) -> Dependency {
+        Dependency::Process
+    }
+
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let result = machine::check_process().await.and_then(|()| self.check_headroom(requirements));
+        let Err(error) = result else { return ProbeResult::default() };
+        ProbeResult::blocking_runs(error.to_string(), requirements.task_names_where(|task| task.runs_here))
+    }
+}
+
+/// Checks that runs could write to their directories. Performs blocking disk I/O.
+fn check_directories(working_dir: &Path, requirements: &Requirements) -> ProbeResult {
     if let Err(reason) = machine::check_writable(working_dir) {
         let tasks_in_dir =
             requirements.task_names_where(|task| task.runs_here && task.spec.working_dir.starts_with(working_dir));
@@ -89,9 +148,23 @@ fn check_tasks(
             tasks_in_dir.contains(&task.spec.name) && machine::check_directory(&task.spec.working_dir).is_err()
         });
         if !blocked.is_empty() {
-            probe_result = ProbeResult::blocking_runs(reason.to_string(), blocked);
+            return ProbeResult::blocking_runs(reason.to_string(), blocked);
         }
     }
+    let local_tasks = requirements.tasks.iter().filter(|task| task.runs_here);
+    let failures = machine::test_writes(local_tasks.map(|task| task.spec.working_dir.as_path()));
+    let Some(reason) = failures.values().next() else { return ProbeResult::default() };
+    let blocked = requirements.task_names_where(|task| failures.contains_key(task.spec.working_dir.as_path()));
+    ProbeResult::blocking_runs(reason.to_string(), blocked)
+}
+
+/// Adds each task's unmet local requirements to a result. Performs blocking disk I/O.
+fn check_tasks(
+    runner: &Runner,
+    mut probe_result: ProbeResult,
+    requirements: &Requirements,
+    delegation_enabled: bool,
+) -> (ProbeResult, UnmetRequirements) {
     probe_result.blocked.as_leader = requirements.task_names_where(|task| task.missing_config.is_some());
     let mut machine = MachineCheck::new(runner);
     let mut unmet = UnmetRequirements::new();

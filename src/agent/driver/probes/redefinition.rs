@@ -8,7 +8,7 @@ use quorate_core::registry::{Adoption, TaskRegistry};
 #[derive(Debug, PartialEq)]
 pub(super) enum Redefinition {
     Removed,
-    /// The task gets another command, user, provider or query.
+    /// The task gets another command, user, provider, query or target.
     Changed {
         spec: Box<TaskSpec>,
         /// Whether an earlier revision was like this one, so that the files may only be outdated.
@@ -36,5 +36,8 @@ fn has_same_needs(a: &TaskSpec, b: &TaskSpec) -> bool {
         (Work::Terraform(a), Work::Terraform(b)) => a.providers == b.providers,
         (a, b) => a == b,
     };
-    is_same_work && a.queries() == b.queries() && a.run.run_as == b.run.run_as
+    is_same_work
+        && a.queries() == b.queries()
+        && a.run.run_as == b.run.run_as
+        && a.run.rollout.targets == b.run.rollout.targets
 }

@@ -1,6 +1,6 @@
 //! The dependencies that the enabled tasks would need if this agent were the leader.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_cluster::View;
@@ -13,11 +13,19 @@ use quorate_core::task::TaskName;
 use quorate_report::health::{CheckResult, Dependency, DependencyChecks, TaskScope};
 use quorate_run::runner::Runner;
 use quorate_source::vault::Access;
-use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
+use quorate_terraform::template::{self, COMPUTED_PATH, Lookup, TextLocation};
 use tokio::sync::watch;
 
 use super::redefinition::Redefinition;
 use crate::driver::task_reader::TaskReader;
+
+/// The parts of this agent's configuration that determine its checks.
+#[derive(Clone)]
+pub(super) struct LocalFiles {
+    pub(super) registry: TaskRegistry,
+    /// The address of each target that has a `check`.
+    pub(super) target_checks: BTreeMap<String, String>,
+}
 
 /// What all enabled tasks need.
 #[derive(Debug, Default)]
@@ -43,6 +51,13 @@ impl Requirements {
         }
         if self.tasks.is_empty() {
             findings.unmet_requirements = Arc::default();
+        }
+        if !self.has(Dependency::Target) {
+            findings.observations.reached_targets.clear();
+            findings.observations.unreachable_targets.clear();
+        }
+        if !self.has(Dependency::Vault) {
+            findings.observations.tasks_without_secret.clear();
         }
         for dependency in &self.dependencies {
             findings.by_dependency.entry(*dependency).or_insert(CheckResult::Pending);
@@ -70,6 +85,10 @@ pub(super) struct TaskRequirements {
     pub(super) kv_queries: BTreeSet<Query>,
     /// The paths in Vault that are known before a run.
     pub(super) secrets: BTreeSet<(String, Access)>,
+    /// The templates that read from Vault.
+    pub(super) vault_templates: Vec<(TextLocation, String)>,
+    /// The name and address of each target that has a `check`, if the task may run here.
+    pub(super) target_checks: BTreeSet<(String, String)>,
     pub(super) dependencies: BTreeSet<Dependency>,
 }
 
@@ -81,12 +100,14 @@ pub(super) struct RequirementsTracker {
     pub(super) executor: Option<Executor>,
     pub(super) prepares_providers: bool,
     pub(super) views: watch::Receiver<Arc<View>>,
+    /// The addresses from the latest [`LocalFiles`].
+    pub(super) target_checks: BTreeMap<String, String>,
 }
 
 impl RequirementsTracker {
     pub(super) async fn run(
         mut self,
-        mut task_registry_rx: watch::Receiver<Option<TaskRegistry>>,
+        mut files_rx: watch::Receiver<Option<LocalFiles>>,
         requirements_tx: watch::Sender<Arc<Requirements>>,
         findings_tx: watch::Sender<DependencyChecks>,
     ) {
@@ -94,11 +115,14 @@ impl RequirementsTracker {
         let is_caught_up = |view: &Arc<View>| view.has_current_data();
         loop {
             tokio::select! {
-                changed = task_registry_rx.changed() => if changed.is_err() { return },
+                changed = files_rx.changed() => if changed.is_err() { return },
                 true = async { self.views.wait_for(is_caught_up).await.is_ok() }, if !has_caught_up => has_caught_up = true,
             }
-            let Some(files) = task_registry_rx.borrow_and_update().clone() else { continue };
-            let files_version = files.version();
+            let Some(LocalFiles { registry: files, target_checks }) = files_rx.borrow_and_update().clone() else {
+                continue;
+            };
+            self.target_checks.clone_from(&target_checks);
+            let files_version = (files.version(), target_checks);
             let (registry, read_error) = match self.reader.tasks().await {
                 Ok(stored) => (stored.registry(&files), None),
                 Err(error) => (files, Some(format!("the stored tasks cannot be decrypted: {}", error.reason()))),
@@ -149,7 +173,8 @@ impl RequirementsTracker {
         let is_lasting = |dependency: &Dependency| match dependency {
             Dependency::Consul | Dependency::Inventory => keeps_sites && stored.kv_queries.is_subset(&next.kv_queries),
             Dependency::Vault => stored.secrets.is_subset(&next.secrets),
-            Dependency::Terraform | Dependency::Providers | Dependency::StorageKey => true,
+            Dependency::Target => stored.target_checks.is_subset(&next.target_checks),
+            Dependency::Terraform | Dependency::Providers | Dependency::StorageKey | Dependency::Process => true,
             // This probe checks the next definition separately.
             Dependency::WorkingDir => false,
         };
@@ -172,6 +197,7 @@ impl RequirementsTracker {
             && previous.tasks.iter().zip(tasks).all(|(previous, spec)| {
                 previous.spec == *spec
                     && previous.redefinition == self.redefinition(spec, registry)
+                    && previous.target_checks == self.checks_for(spec)
                     && previous.missing_config == registry.missing_value(&spec.name)
                     && previous.dependencies.contains(&Dependency::Providers) == self.needs_providers(spec, registry)
             })
@@ -179,6 +205,11 @@ impl RequirementsTracker {
 
     fn runs_here(&self, spec: &TaskSpec) -> bool {
         self.executor.as_ref().is_none_or(|executor| spec.run.run_on.allows(&self.runner.me, &executor.labels))
+    }
+
+    fn checks_for(&self, spec: &TaskSpec) -> BTreeSet<(String, String)> {
+        let targets = spec.run.rollout.targets.iter().filter(|_| self.runs_here(spec));
+        targets.filter_map(|name| Some((name.clone(), self.target_checks.get(name)?.clone()))).collect_set()
     }
 
     fn needs_providers(&self, spec: &TaskSpec, registry: &TaskRegistry) -> bool {
@@ -201,7 +232,9 @@ impl RequirementsTracker {
             queries: spec.queries().into_iter().collect_set(),
             kv_queries: BTreeSet::new(),
             secrets: BTreeSet::new(),
-            dependencies: providers.into_iter().chain([Dependency::WorkingDir]).collect_set(),
+            vault_templates: Vec::new(),
+            target_checks: self.checks_for(&spec),
+            dependencies: providers.into_iter().chain(Dependency::MACHINE).collect_set(),
             missing_config: registry.missing_value(&spec.name),
             spec,
         };
@@ -221,7 +254,9 @@ impl RequirementsTracker {
             if let Some(secrets) = self.runner.vault_secrets(&requirements.spec) {
                 requirements.dependencies.insert(Dependency::Vault);
                 requirements.secrets = secrets;
+                requirements.vault_templates = template::vault_templates(self.runner.templates(&requirements.spec));
             }
+            requirements.dependencies.extend(requirements.target_checks.first().map(|_| Dependency::Target));
         }
         requirements.dependencies.extend(
             requirements.queries.union(&requirements.kv_queries).map(|query| Dependency::for_source(&query.source())),

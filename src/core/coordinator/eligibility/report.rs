@@ -52,6 +52,9 @@ pub struct BlockedTasks {
     /// Whether the agent cannot decrypt the stored tasks, and so can neither list nor run them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_decrypt: bool,
+    /// Whether the agent's `working_dir` hangs, so that its runs may neither finish nor respond to signals.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub runs_hang: bool,
 }
 
 impl BlockedTasks {
@@ -87,6 +90,7 @@ impl BlockedTasks {
         self.as_executor.extend(other.as_executor.iter().cloned());
         self.site_names.extend(other.site_names.iter().cloned());
         self.cannot_decrypt |= other.cannot_decrypt;
+        self.runs_hang |= other.runs_hang;
         for (task, count) in &other.unreadable_sites {
             *self.unreadable_sites.entry(task.clone()).or_default() += count;
         }
@@ -120,6 +124,11 @@ pub struct EligibilityReport {
 }
 
 impl EligibilityReport {
+    /// Whether waiting for the agent's runs could take forever.
+    pub(in crate::coordinator) fn runs_hang(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.runs_hang)
+    }
+
     /// Returns the tasks whose runs another member should execute.
     pub(in crate::coordinator) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
         self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect_set()

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::MemberId;
 
 use crate::definition::spec::Executor;
+use crate::task::task_state::TaskState;
 use crate::task::task_states::TaskStates;
-use crate::task::{Assigner, Moment, TaskName};
+use crate::task::{Assigner, Moment, TaskName, Trigger};
 
 /// Updates the executors. Without delegation, its operations do nothing.
 pub(crate) struct ExecutorHandler<'a> {
@@ -22,10 +23,22 @@ impl ExecutorHandler<'_> {
         }
     }
 
-    /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible.
-    pub(crate) fn set_ineligible(&mut self, ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>) {
-        if self.assigner.as_mut().is_some_and(|assigner| assigner.set_ineligible(ineligible)) {
+    /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible,
+    /// including a run that failed before the member's fault was known, as after a leadership transfer.
+    pub(crate) fn set_ineligible(&mut self, ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>, at: Moment) {
+        let Some(assigner) = &mut self.assigner else { return };
+        if assigner.set_ineligible(ineligible) {
             self.task_states.request_scheduling();
+        }
+        for (member, task) in assigner.ineligible() {
+            let can_move = |task_state: &TaskState| {
+                task_state.has_failed_on(member)
+                    && assigner.has_other_executor(task, &task_state.definition.spec.run.run_on, member, at.mono)
+            };
+            if let Some(id) = self.task_states.id_by_name_if(task, can_move) {
+                self.task_states[id].add_trigger(Trigger::Failover, None, at);
+                self.task_states.request_scheduling();
+            }
         }
     }
 

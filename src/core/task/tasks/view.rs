@@ -1,6 +1,6 @@
 //! Read-only queries about tasks, for use by other modules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,6 +98,10 @@ impl<'a> TasksView<'a> {
     /// The targets and windows that this definition refers to and the agent's config files do not define.
     pub(crate) fn missing_blocks(self, spec: &TaskSpec) -> Vec<String> {
         self.scheduler.blocks.undefined_blocks(&spec.run.rollout)
+    }
+
+    pub(crate) fn target_checks(self) -> &'a BTreeMap<String, String> {
+        &self.scheduler.blocks.checks
     }
 
     // Histories.

@@ -259,7 +259,11 @@ fn site(tasks: Vec<TaskSpec>, min_interval: u64) -> World {
     let window = Window { cron: Cron::in_zone("0 * * * *", Some("UTC")).unwrap(), duration: Duration::from_mins(1) };
     let targets = ["x", "y"].map(|name| (name.to_owned(), target)).into();
     let mut world = World::new(tasks);
-    world.tasks.set_rollout_blocks(RolloutBlocks { targets, windows: [("hourly".to_owned(), window)].into() });
+    world.tasks.set_rollout_blocks(RolloutBlocks {
+        targets,
+        windows: [("hourly".to_owned(), window)].into(),
+        ..Default::default()
+    });
     world.members(&["a"]);
     world.lead(1);
     world.apply_all();

@@ -1,0 +1,43 @@
+//! Lets a check compare its observations with those of the other agents, through the health record.
+
+use std::sync::Arc;
+
+use quorate_cluster::View;
+use quorate_core::health::{HealthRecord, Observations};
+use quorate_report::health::{Dependency, DependencyChecks};
+use tokio::sync::watch;
+
+/// Publishes this agent's observations, and reads those of its peers.
+#[derive(Clone)]
+pub(super) struct SharedObservations {
+    pub(super) findings: watch::Sender<DependencyChecks>,
+    pub(super) record: watch::Receiver<Arc<HealthRecord>>,
+    pub(super) views: watch::Receiver<Arc<View>>,
+}
+
+impl SharedObservations {
+    /// Changes this agent's observations, unless no task needs the check any more.
+    pub(super) fn update(&self, check: Dependency, change: impl FnOnce(&mut Observations)) {
+        self.findings.send_if_modified(|findings| {
+            let previous = findings.observations.clone();
+            if findings.by_dependency.contains_key(&check) {
+                change(&mut findings.observations);
+            }
+            findings.observations != previous
+        });
+    }
+
+    pub(super) fn of_peers(&self) -> Observations {
+        self.record.borrow().peer_observations(&self.views.borrow())
+    }
+
+    /// Waits until the peers' observations meet a condition.
+    pub(super) async fn wait_for_peers(&mut self, condition: impl Fn(&Observations) -> bool) {
+        while self.record.changed().await.is_ok() {
+            if condition(&self.of_peers()) {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,118 @@
+//! Checks Vault, the permissions of this agent's token, and the secrets that could not be read.
+//!
+//! Reading a secret can create one, so that happens only after a failure: repeatedly after this agent's own, and once
+//! after another agent's. Without the latter, a secret that is missing for everyone would rotate the leadership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_cluster::collections::Collect as _;
+use quorate_core::task::TaskName;
+use quorate_report::health::Dependency;
+use quorate_run::runner::Runner;
+use quorate_source::vault;
+use quorate_terraform::template::{self, Lookup, RenderError, TextLocation};
+use tokio::time::{Instant, timeout};
+
+use super::dependencies::block_dependent_tasks;
+use super::observations::SharedObservations;
+use super::requirements::Requirements;
+use super::{PROBE_INTERVAL, Probe, ProbeResult};
+
+/// The retry interval if a failure has side effects: a login can lock its user out, and a successful read can create a
+/// secret.
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The `vault` check.
+pub(super) struct VaultProbe {
+    runner: Arc<Runner>,
+    probe: vault::Probe,
+    observations: SharedObservations,
+    /// The tasks whose secrets this agent has already tried because a peer cannot read them.
+    compared_tasks: BTreeSet<TaskName>,
+    /// The templates whose last retry failed, by their text.
+    failures: BTreeMap<String, FailedRetry>,
+}
+
+#[derive(Clone)]
+struct FailedRetry {
+    reason: String,
+    next_retry_at: Instant,
+}
+
+impl VaultProbe {
+    pub(super) fn new(runner: Arc<Runner>, observations: SharedObservations) -> Self {
+        let probe = vault::Probe::default();
+        Self { runner, probe, observations, compared_tasks: BTreeSet::new(), failures: BTreeMap::new() }
+    }
+
+    /// Checks access to each secret. An `Err` affects every task that uses Vault.
+    async fn check_permissions(&mut self, requirements: &Requirements) -> Result<ProbeResult, String> {
+        let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
+        let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
+        let Ok(response) = timeout(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await else {
+            return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
+        };
+        let denied = response.map_err(|error| error.to_string())?;
+        let Some(reason) = denied.values().next() else { return Ok(ProbeResult::default()) };
+        let tasks = requirements.task_names_where(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
+        Ok(ProbeResult::blocking_runs(reason.to_string(), tasks))
+    }
+
+    /// Renders the templates that failed here or on a peer, except for the tasks that are missing a permission.
+    async fn retry_templates(&mut self, requirements: &Requirements, denied: &BTreeSet<TaskName>) {
+        let reported = self.observations.of_peers().tasks_without_secret;
+        let newly_reported = &reported - &self.compared_tasks;
+        self.compared_tasks = reported;
+        let mut suspects = BTreeMap::new();
+        for task in requirements.tasks.iter().filter(|task| !denied.contains(&task.spec.name)) {
+            for template @ (_, text) in &task.vault_templates {
+                if newly_reported.contains(&task.spec.name) || self.runner.environment.resolver.has_failed(text) {
+                    suspects.insert(text, template);
+                }
+            }
+        }
+        let results = join_all(suspects.into_values().map(|template| self.retry(template))).await;
+        self.failures = results.into_iter().flatten().collect_map();
+    }
+
+    /// Renders one template if that is due. Returns its text and the failure, if any.
+    async fn retry(&self, template @ (_, text): &(TextLocation, String)) -> Option<(String, FailedRetry)> {
+        if let Some(failure) = self.failures.get(text).filter(|failure| Instant::now() < failure.next_retry_at) {
+            return Some((text.clone(), failure.clone()));
+        }
+        let error = self.runner.environment.resolver.try_render(template).await.err()?;
+        let is_harmless =
+            matches!(error, RenderError::Fetch(_, Lookup::Secret(_), _) | RenderError::TimedOut(_, Lookup::Secret(_)))
+                && template::lookups(template, true)
+                    .is_ok_and(|all| all.keys().filter(|it| it.is_vault()).count() == 1);
+        let next_retry_at = Instant::now() + if is_harmless { Duration::ZERO } else { SLOW_RETRY_INTERVAL };
+        Some((text.clone(), FailedRetry { reason: error.to_string(), next_retry_at }))
+    }
+}
+
+impl Probe for VaultProbe {
+    fn dependency(&self) -> Dependency {
+        Dependency::Vault
+    }
+
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let mut result = match self.check_permissions(requirements).await {
+            Ok(result) => result,
+            Err(reason) => return block_dependent_tasks(self.dependency(), reason, requirements),
+        };
+        self.retry_templates(requirements, &result.blocked.as_executor).await;
+        let tasks = requirements
+            .task_names_where(|task| task.vault_templates.iter().any(|(_, text)| self.failures.contains_key(text)));
+        result.blocked.as_executor.extend(tasks.iter().cloned());
+        result.failure = result.failure.or_else(|| Some(self.failures.values().next()?.reason.clone()));
+        self.observations.update(self.dependency(), |own| own.tasks_without_secret = tasks);
+        result
+    }
+
+    async fn due_early(&mut self) {
+        self.observations.wait_for_peers(|peers| !peers.tasks_without_secret.is_subset(&self.compared_tasks)).await;
+    }
+}

@@ -1,0 +1,65 @@
+//! Not in CTS: a Vault secret that cannot be read affects only the tasks that use it.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use test_support::{Consul, Site, until};
+
+use crate::harness::CtsSandbox;
+use crate::vault::{Vault, template};
+
+/// Returns a Vault with an empty KV store, and an agent's block for it.
+fn vault() -> (Vault, String) {
+    let vault = Vault::start();
+    vault.put("sys/mounts/secret", &json!({"type": "kv"}));
+    let token = vault.put("auth/token/create", &json!({"policies": ["agent"], "period": "1h"}));
+    let block = vault.block(&token["auth"]["client_token"], "");
+    (vault, block)
+}
+
+#[test]
+fn an_agent_starts_without_a_provider_secret_but_a_single_pass_does_not() {
+    let (consul, (vault, block)) = (Consul::start(), vault());
+    vault.put("secret/other-fields", &json!({"user": "admin"}));
+    for (path, is_sealed) in [("secret/deleted", false), ("secret/other-fields", false), ("secret/any", true)] {
+        if is_sealed {
+            vault.put("sys/seal", &json!({}));
+        }
+        let mut sandbox = CtsSandbox::new(&consul);
+        sandbox.driver = format!("{block}terraform_provider \"lb\" {{ password = {} }}\n", template(path, "password"));
+        let task = "task {\n name = \"t\"\n command = [\"true\"]\n}\n";
+        let agent = sandbox.serve(task);
+        until("the other task runs", || agent.status("t") == "successful");
+        drop(agent);
+        let (code, log) = sandbox.start(task, &["-once"]);
+        assert!(code == 11 && log.contains("`password`"), "{code}: {log}");
+    }
+}
+
+#[test]
+fn a_missing_secret_moves_leadership_only_if_another_agent_can_read_its_own() {
+    let (vault, block) = vault();
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+    let password = json!("{{ with secret (env \"SECRET\") }}{{ .Data.password }}{{ end }}");
+    site.shape.more = format!(
+        "{block}task {{\n name = \"t\"\n command = [\"sh\", \"-c\", \"echo $P > ../device\"]\n \
+         run_env {{ set = {{ P = {password} }} }}\n}}\n"
+    );
+    for number in 0..3 {
+        site[number].env.push(("SECRET".to_owned(), format!("secret/a{}", number + 1)));
+    }
+    site.bootstrap();
+    let cluster = || site[2].get("/status/cluster").unwrap().json::<Value>();
+    let epoch = cluster()["epoch"].clone();
+    until("all agents report the secret", || cluster()["health"].to_string().matches("from Vault").count() == 3);
+    assert_eq!(cluster()["epoch"], epoch);
+
+    vault.put("secret/a3", &json!({"password": "of-a3"}));
+    until("a3 applies", || fs::read_to_string(site.path().join("device")).is_ok_and(|it| it == "of-a3\n"));
+    assert_eq!(cluster()["health"]["failure_tolerance"], 0);
+    for path in ["secret/a1", "secret/a2"] {
+        vault.put(path, &json!({"password": "restored"}));
+    }
+    until("the retries succeed", || cluster()["health"]["status"] == "healthy");
+    site.end();
+}
