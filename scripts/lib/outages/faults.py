@@ -110,5 +110,6 @@ FAULTS = {
     "working-dir-hung": Fault("`working_dir` hangs", on_disk(LoopDisk.freeze), disk="working_dir"),
     "watch": Fault("its watch times out after 60 s", break_watch, timeout=60),
     "device": Fault("cannot reach the device", block_device, checks_device=True),
-    "repeated-pause": Fault("pauses for 1.5 s every minute, in an apply", during_apply=pause, changes=4, period=60),
+    # The settle time of `lan` exceeds the period only after four failures.
+    "repeated-pause": Fault("pauses for 1.5 s in 8 applies, a minute apart", during_apply=pause, changes=8, period=60),
 }
