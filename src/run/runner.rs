@@ -56,12 +56,13 @@ mod working_dir;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_core::coordinator::{OneOffResult, success_report_for};
 use quorate_core::definition::spec::TaskSpec;
-use quorate_core::delegation::calls::RunEnd;
+use quorate_core::delegation::calls::{RunEnd, WireOutcome};
 use quorate_core::rules::Rules;
 use quorate_core::task::{Outcome, RunId, StartAttempt};
 use quorate_guardian::RunKey;
@@ -119,7 +120,11 @@ impl Runner {
         if let Some(success) = success_report_for(start, Rules::default()) {
             self.processes.prepare_success(success).await;
         }
-        attempt.run().await
+        let outcome = attempt.run().await;
+        if matches!(outcome.end, Some(RunEnd { outcome: WireOutcome::Failure(_) | WireOutcome::TimedOut(_), .. })) {
+            self.processes.failed_attempts.fetch_add(1, Ordering::Relaxed);
+        }
+        outcome
     }
 
     /// Exports the traces of finished runs and discards their tracking state.

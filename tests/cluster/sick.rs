@@ -152,22 +152,40 @@ fn a_leader_that_cannot_start_a_process_gives_its_tasks_away() {
     cluster.wait_health(1, "degraded", 1, "cannot start a process");
 }
 
-#[test]
-fn a_follower_with_room_for_one_process_but_not_for_a_run_is_reported() {
-    let cluster = Fixture::start("", [None; 3]);
+/// Leaves an agent room for two processes until it reports that, and then waits for its recovery.
+fn assert_process_limit_is_reported(cluster: Fixture, number: usize) {
+    let problem = format!("{} cannot start a process", cluster.site[number].id);
     let root = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].map(Path::new).into_iter().find(|it| it.exists()).unwrap();
     let cgroup = root.join(format!("quorate-test-{}", std::process::id()));
     fs::create_dir(&cgroup).unwrap();
-    fs::write(cgroup.join("cgroup.procs"), cluster.site[2].pid().to_string()).unwrap();
+    fs::write(cgroup.join("cgroup.procs"), cluster.site[number].pid().to_string()).unwrap();
     until("the shortfall is reported", || {
         let used: u32 = fs::read_to_string(cgroup.join("pids.current")).unwrap().trim().parse().unwrap();
         fs::write(cgroup.join("pids.max"), (used + 2).to_string()).unwrap();
-        cluster.get(1, "/status/cluster")["health"].to_string().contains("a3 cannot start a process")
+        cluster.get(1, "/status/cluster")["health"].to_string().contains(&problem)
     });
     fs::write(cgroup.join("pids.max"), "max").unwrap();
     cluster.wait_health(1, "healthy", 1, "");
     drop(cluster);
     until("the cgroup is empty", || fs::remove_dir(&cgroup).is_ok());
+}
+
+#[test]
+fn a_follower_with_room_for_one_process_but_not_for_a_run_is_reported() {
+    assert_process_limit_is_reported(Fixture::start("", [None; 3]), 2);
+}
+
+#[test]
+fn a_busy_leader_with_room_for_one_process_is_reported_after_a_failed_run() {
+    let cluster = Fixture::start("", [None; 3]);
+    let tasks = r#"
+        task { name = "long" command = ["sh", "-c", "touch ../busy; exec sleep 600"] grace = "1s" }
+        task { name = "fails" command = ["false"] condition "schedule" { cron = "* * * * * * *" } }"#;
+    let file = cluster.site[0].config();
+    fs::write(&file, fs::read_to_string(&file).unwrap() + tasks).unwrap();
+    assert!(cluster.site.command(0, &["reload"]).status.success());
+    until("the long run has started", || cluster.site.path().join("busy").exists());
+    assert_process_limit_is_reported(cluster, 0);
 }
 
 /// A proxy for Consul that can time out on the requests for instances.

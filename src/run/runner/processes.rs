@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -107,6 +108,8 @@ pub struct Processes {
     pub pending_successes: watch::Sender<Vec<RunSuccess>>,
     /// The runs whose success messages the guardian has received, so it can report them if the agent dies.
     pub prepared_successes: watch::Sender<BTreeSet<RunId>>,
+    /// The number of attempts that have failed on this agent.
+    pub failed_attempts: AtomicU64,
     /// The channels that route guardian events to runs.
     subscribers: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
@@ -120,6 +123,7 @@ impl Processes {
             exits: Arc::default(),
             pending_successes: watch::Sender::default(),
             prepared_successes: watch::Sender::default(),
+            failed_attempts: AtomicU64::default(),
             subscribers: Mutex::default(),
         }
     }

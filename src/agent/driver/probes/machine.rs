@@ -105,24 +105,30 @@ impl Probe for MachineProbe {
 /// Checks that this machine can start the processes of runs.
 pub(super) struct ProcessProbe {
     runner: Arc<Runner>,
-    /// Whether there was room for a whole run, and when that was tested.
-    headroom: Option<(Result<(), MachineError>, Instant)>,
+    /// When the last test found room for a whole run.
+    had_room_at: Option<Instant>,
+    /// The number of attempts that had failed by then. `None` if the last test failed.
+    failed_attempts: Option<u64>,
 }
 
 impl ProcessProbe {
     pub(super) fn new(runner: Arc<Runner>) -> Self {
-        Self { runner, headroom: None }
+        Self { runner, had_room_at: None, failed_attempts: Some(0) }
     }
 
-    /// Checks that there is room for a whole run. An active run may be using that room, so the last result then stays.
+    /// Checks that there is room for a whole run. Active runs may be using that room, so it is tested beside them only
+    /// after a failure.
     fn check_headroom(&mut self, requirements: &Requirements) -> Result<(), MachineError> {
-        let is_due =
-            self.headroom.as_ref().is_none_or(|(result, at)| result.is_err() || at.elapsed() >= HEADROOM_INTERVAL);
-        if is_due && self.runner.processes.guardian.running().is_empty() {
+        let processes = &self.runner.processes;
+        let failed_attempts = Some(processes.failed_attempts.load(Ordering::Relaxed));
+        let is_due = self.had_room_at.is_none_or(|at| at.elapsed() >= HEADROOM_INTERVAL);
+        if failed_attempts != self.failed_attempts || is_due && processes.guardian.running().is_empty() {
             let count = if requirements.has(Dependency::Terraform) { MODULE_THREADS } else { COMMAND_PROCESSES };
-            self.headroom = Some((machine::check_spare_processes(count), Instant::now()));
+            self.failed_attempts = None;
+            machine::check_spare_processes(count)?;
+            (self.had_room_at, self.failed_attempts) = (Some(Instant::now()), failed_attempts);
         }
-        self.headroom.as_ref().map_or(Ok(()), |(result, _)| result.clone())
+        Ok(())
     }
 }
 
