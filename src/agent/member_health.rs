@@ -197,12 +197,12 @@ impl MemberHealthService {
 
     /// Returns past leaders, oldest first: the stored list combined with those that this agent observed.
     pub async fn past_leaders(&self, observed_terms: &[PastLeader]) -> Vec<PastLeader> {
-        epochs::merge_terms(epochs::load_all(&self.replica).await, observed_terms)
+        epochs::merge_terms(epochs::load_all(&self.replica.committed()).await, observed_terms)
     }
 
     /// Returns the stored leadership term for an epoch, or `None` if it has not replicated to this agent.
     pub async fn stored_term(&self, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
-        epochs::load_term(&self.replica, leader, epoch).await
+        epochs::load_term(&self.replica.committed(), leader, epoch).await
     }
 
     fn local_health(&self) -> MemberHealth {

@@ -63,6 +63,10 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>>;
     /// Lists the registers with this prefix, sorted by key.
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult>;
+    /// Like [`Self::list`], but need not wait for in-flight writes.
+    fn list_committed<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult> {
+        self.list(prefix)
+    }
     /// Checks that the encryption key for a register is available, without decrypting the value.
     fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>>;
     /// Writes one batch durably to a majority, only under this epoch.
@@ -114,6 +118,10 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult> {
         Box::pin(self.replica.list(prefix))
+    }
+
+    fn list_committed<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult> {
+        Box::pin(async { self.replica.committed().list(prefix).await })
     }
 
     fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>> {
@@ -313,7 +321,7 @@ impl<R: Registers> StateHandler<R> {
 
     async fn list(&self) -> StateResponse {
         let mut summaries: Vec<StateSummary> = Vec::new();
-        let indexes = match self.registers.list(INDEX_PREFIX).await {
+        let indexes = match self.registers.list_committed(INDEX_PREFIX).await {
             Ok(indexes) => indexes,
             Err(reason) => return StateResponse::Broken(reason.to_string()),
         };

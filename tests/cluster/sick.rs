@@ -119,6 +119,22 @@ fn a_leader_whose_disk_hangs_is_replaced_and_stops_counting() {
 }
 
 #[test]
+fn a_cluster_of_one_keeps_its_leader_and_shows_its_status_while_its_writes_hang() {
+    let mut single = Fixture { site: Site::new(1, "calm", "5400ms", Vec::new()), consul: Consul::start() };
+    single.site.bootstrap();
+    let _fault = single.inject(0, None, "fsync,fdatasync:delay_enter=600s");
+    let state = json!({"version": 4, "lineage": "l", "serial": 1}).to_string();
+    let mut push = TcpStream::connect(single.site[0].addr.to_string()).unwrap();
+    let head = format!("PUT /v1/cluster/state/t HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}", state.len());
+    write!(push, "{head}\r\n\r\n{state}").unwrap();
+    single.wait_status(0, "a1 has an unresponsive disk");
+    assert_eq!(single.get(0, "/status/cluster")["leader"], "a1");
+    assert_eq!(single.get(0, "/v1/cluster/state")["states"], json!([]));
+    push.set_nonblocking(true).unwrap();
+    assert!(push.read(&mut [0]).is_err(), "the push is still waiting for the disk");
+}
+
+#[test]
 fn an_idle_witness_with_a_read_only_disk_stops_counting_until_it_is_writable() {
     let mut cluster = Fixture::start("", [None; 3]);
     cluster.restart(2, |config| format!("role = \"witness\"\n{config}"));
