@@ -158,6 +158,13 @@ pub fn directories(working_dir: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 impl ErroredState {
+    /// Whether the file has been marked as reported since it was listed. A deleted file has not. Blocks on disk I/O.
+    pub fn is_reported(&self) -> bool {
+        let mut marker = self.path.with_extension("").into_os_string();
+        marker.push(UNREPORTED_SUFFIX);
+        std::fs::symlink_metadata(marker).is_err_and(|error| is_not_found(&error)) && self.path.exists()
+    }
+
     /// Removes the marker that flags this unsaved Terraform state file as unreported, so that the file is not listed
     /// again. Blocks on disk I/O.
     pub fn mark_reported(&self) -> io::Result<()> {

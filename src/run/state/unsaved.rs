@@ -111,7 +111,9 @@ impl UnsavedState {
             }
             _ => UploadResult::Reported,
         };
-        if self.is_reported {
+        // The scan at startup can find a file that its run is still uploading. A second report would undo a dismissal.
+        let file = self.file.clone();
+        if self.is_reported || spawn_blocking(move || file.is_reported()).await.unwrap_or_default() {
             return result;
         }
         if result != UploadResult::Stored {
@@ -154,4 +156,38 @@ impl UnsavedState {
 fn parse_run_id(path: &Path) -> Option<RunId> {
     let run = path.file_name()?.to_str()?.strip_prefix("errored-")?.get(..32)?;
     run.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    /// Rejects every upload, and counts the reports.
+    #[derive(Debug, Default)]
+    struct Leader(AtomicUsize);
+
+    impl StateService for Leader {
+        fn handle(&self, call: StateCall) -> BoxFuture<'_, StateResponse> {
+            let is_report = matches!(call.request, StateRequest::ReportUnsaved(_));
+            self.0.fetch_add(is_report.into(), Ordering::Relaxed);
+            let response = if is_report { StateResponse::Done } else { StateResponse::Conflict("lineage".to_owned()) };
+            Box::pin(async { response })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_two_scans_have_found_is_reported_once() {
+        let (dir, leader) = (tempfile::tempdir().unwrap(), Arc::new(Leader::default()));
+        let content = r#"{"version":4,"lineage":"l","serial":1}"#;
+        std::fs::write(dir.path().join(backend_http::ERRORED_STATE_FILE), content).unwrap();
+        let find = || UnsavedState::find(leader.clone(), MemberId::new("a1").unwrap(), "t".into(), dir.path().into());
+        for mut found in [find().await, find().await] {
+            assert_eq!(found[0].upload().await, UploadResult::Reported);
+            assert_eq!(leader.0.load(Ordering::Relaxed), 1);
+        }
+    }
 }
