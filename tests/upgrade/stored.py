@@ -129,6 +129,7 @@ class Recording:
 
     def fill(self) -> Agent:
         site = self.site
+        # Each command has a schedule. Any other would run after a reboot, which ties the archive to one machine.
         site.configuration = "".join(
             [
                 command_task("often", "echo fine"),
@@ -139,7 +140,6 @@ class Recording:
                 command_task("enabled", more="enabled = false"),
                 command_task("deleted"),
                 module_task("applied"),
-                "" if self.is_cluster else 'task { name = "plain" command = ["true"] }\n',
                 module_task("planned", 'approval = "always"') if self.has_tokens else "",
                 'access { default = "read" }\n' if self.has_tokens else "",
             ]
