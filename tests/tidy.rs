@@ -15,12 +15,12 @@ const CORE: &[(&str, &[&str])] = &[
     ("health", &["cluster", "ids", "revision"]),
     ("definition", &["ids", "revision"]),
     ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
-    ("delegation", &["cluster", "definition", "revision", "task"]), // Its clock, its lease and its timing.
-    ("journal", &["cluster", "definition", "records", "task"]),     // One layer with `records`, which names its types.
+    ("delegation", &["cluster", "definition", "ids", "revision", "task"]), // Its clock, its lease and its timing.
+    ("journal", &["cluster", "definition", "records", "task"]), // One layer with `records`, which names its types.
     ("registry", &["definition", "revision", "rules", "task"]),
     ("rollout", &["access", "definition", "ids", "parts", "rules"]),
     ("parts", &[]),
-    ("plan", &["definition", "revision", "task"]),
+    ("plan", &["definition", "ids", "revision", "task"]),
     ("workspace", &["ids", "state"]),
     ("extensible", &[]), // Every module may use it.
     ("state", &["hold", "ids", "parts"]),
@@ -34,6 +34,7 @@ const CORE: &[(&str, &[&str])] = &[
             "definition",
             "health",
             "hold",
+            "ids",
             "journal",
             "keyring",
             "parts",
@@ -58,6 +59,7 @@ const CORE: &[(&str, &[&str])] = &[
             "definition",
             "delegation",
             "hold",
+            "ids",
             "journal",
             "parts",
             "plan",

@@ -101,6 +101,8 @@ pub enum Feature {
     PublishedHealth,
     /// A member tells the leader which listening processes a run left behind.
     KilledListeners,
+    /// A member tells the leader which resources a successful apply left in the state.
+    AppliedResources,
 }
 
 impl Feature {
@@ -135,6 +137,7 @@ impl Feature {
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
             Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
+            Self::AppliedResources => 10,
         }
     }
 
@@ -152,6 +155,7 @@ impl Feature {
             Self::HistoryBlocks => "storing events in blocks",
             Self::ResourceChanges => "the changed resources of delegated runs",
             Self::KilledListeners => "the killed listeners of delegated runs",
+            Self::AppliedResources => "the applied resources of delegated runs",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",

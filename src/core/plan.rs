@@ -57,6 +57,8 @@ pub struct PlannedResource {
     pub address: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     previous_address: Option<String>,
+    #[serde(skip_serializing)]
+    module_address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<String>,
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]

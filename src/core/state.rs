@@ -44,6 +44,7 @@ pub use self::list::{LockSummary, StateSummary, UnsavedStateSummary, VersionSumm
 pub use self::orphans::{Orphans, Unencoded};
 pub use self::service::{StateResponseFuture, StateService};
 pub use self::token::Token;
+pub use crate::ids::ResourceId;
 pub use crate::parts;
 
 /// The number of state versions retained per task.

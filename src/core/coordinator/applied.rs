@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Output;
 use super::state::State;
 use crate::definition::{Query, TaskSpec};
+use crate::ids::ResourceId;
 use crate::records;
 use crate::records::applied::ResidualHistory;
 use crate::registry::Task;
@@ -51,10 +52,10 @@ pub(super) fn record_start(start: &StartAttempt, state: &mut State) {
     }
 }
 
-/// Stores the inputs of an apply that has just succeeded, for the first run on another agent.
-pub(super) fn record_success(task: &TaskName, state: &mut State) {
+/// Stores the inputs and resources of an apply that has just succeeded, for the first run on another agent.
+pub(super) fn record_success(task: &TaskName, resources: Option<&[ResourceId]>, state: &mut State) {
     if let Some(history) = state.tasks.view().history(task) {
-        state.recorder.write(records::applied::full_inputs_entry(task, history, &state.view.version));
+        state.recorder.write(records::applied::full_inputs_entry(task, history, resources, &state.view.version));
     }
 }
 

@@ -294,6 +294,7 @@ impl Delegator {
             last_heartbeat: now.mono,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..previous.run.clone() },
             is_journaled: true,
+            applied_resources: None,
         };
         runs.begin(run, attempt);
         let stored_inputs = previous.run.inputs.filter(|stored_inputs| stored_inputs.attempt == query.attempt);

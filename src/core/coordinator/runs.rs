@@ -17,6 +17,7 @@ use crate::cluster::RunSuccess;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::delegation::exits::Receipt;
+use crate::ids::ResourceId;
 use crate::journal::{self, JournalEntry, JournalStart, RunInputs, RunPlacement};
 use crate::records::plans::PlanBasis;
 use crate::records::{self, Owner, PLAN};
@@ -48,6 +49,8 @@ pub(super) struct Attempt {
     pub(super) entry: JournalEntry,
     /// Whether `entry` has been, or may have been, written to the journal.
     pub(super) is_journaled: bool,
+    /// The resources in the Terraform state, once the attempt has applied.
+    pub(super) applied_resources: Option<Vec<ResourceId>>,
 }
 
 /// A pending cancellation of a delegated run.
@@ -106,6 +109,7 @@ impl Attempt {
             last_heartbeat: state.time.now.mono,
             entry,
             is_journaled: false,
+            applied_resources: None,
         }
     }
 
@@ -217,7 +221,7 @@ impl Attempt {
                 state.term.entry(&self.task).last_agent = Some(self.agent(state));
             }
             if self.task_exists(state) {
-                super::applied::record_success(&self.task, state);
+                super::applied::record_success(&self.task, self.applied_resources.as_deref(), state);
                 super::detached_runs::handle_success(&self.task, state);
             }
         }
@@ -301,6 +305,7 @@ impl Runs {
         | Call::StoreRevision { run, .. }
         | Call::Outputs { run, .. }
         | Call::KilledListeners { run, .. }
+        | Call::AppliedResources { run, .. }
         | Call::Changes { run, .. }) = call
         else {
             return false;
@@ -318,6 +323,7 @@ impl Runs {
         | Call::Outputs { from, run, .. }
         | Call::Inspected { from, run, .. }
         | Call::KilledListeners { from, run, .. }
+        | Call::AppliedResources { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Rejected("this call is only for executors".to_owned())));
@@ -377,6 +383,10 @@ impl Runs {
             }
             Call::KilledListeners { listeners, .. } => {
                 state.tasks.run(run).record_killed_listeners(listeners);
+                return state.emit(Output::Reply(id, Reply::Done));
+            }
+            Call::AppliedResources { resources, .. } => {
+                self.attempts.entry(run).and_modify(|attempt| attempt.applied_resources = Some(resources));
                 return state.emit(Output::Reply(id, Reply::Done));
             }
             _ => self.journal_start(run, state),

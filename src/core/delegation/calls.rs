@@ -8,6 +8,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 use super::RemoteAttempt;
 use super::exits::DetachedRun;
 use crate::definition::Fingerprint;
+use crate::ids::ResourceId;
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::{Outcome, RunId, TaskName};
@@ -174,6 +175,8 @@ pub enum Call {
     Detached { agent: MemberId, runs: Vec<DetachedRun> },
     /// From an executor: the listening processes that the attempt left behind. Stored together with the run's result.
     KilledListeners { from: ExecutorProcess, run: RunId, listeners: Vec<String> },
+    /// From an executor: the resources in the state after a successful apply. Sent once, and may be lost.
+    AppliedResources { from: ExecutorProcess, run: RunId, resources: Vec<ResourceId> },
 }
 
 /// The response to a `Call`.

@@ -6,11 +6,18 @@ use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::{PlannedResource, TerraformPlan};
+use crate::ids::ResourceId;
 
-/// Returns the resources that a plan deletes without replacing.
-pub fn deleted_resources(plan: &TerraformPlan) -> BTreeSet<&str> {
+/// Returns the resources that a plan deletes without replacing. If the resources of the last successful apply are known,
+/// only those count: a later attempt created the others for its own inputs, so any other inputs may delete them.
+pub fn deleted_resources<'a>(plan: &'a TerraformPlan, applied: Option<&BTreeSet<ResourceId>>) -> BTreeSet<&'a str> {
+    let was_applied = |resource: &PlannedResource| {
+        applied.zip(resource.kind.as_ref().zip(resource.name.as_ref())).is_none_or(|(applied, (kind, name))| {
+            applied.contains(&ResourceId::new(resource.module_address.as_deref(), kind, name, resource.index.as_ref()))
+        })
+    };
     // A deposed object is left over from an earlier replacement.
-    addresses(plan, |it| it.change.actions == ["delete"] && it.deposed.is_none())
+    addresses(plan, |it| it.change.actions == ["delete"] && it.deposed.is_none() && was_applied(it))
 }
 
 /// Returns the resources that a plan changes because a module's path changed. Each entry of `paths` pairs a
@@ -58,7 +65,26 @@ mod tests {
             {"address": "file", "type": "local_file", "change": replaced("/old/part/x", "/new/part/x")},
         ]);
         let plan = TerraformPlan::from_json(json!({"resource_changes": changes}).to_string()).unwrap();
-        assert_eq!(deleted_resources(&plan), ["gone"].into());
+        assert_eq!(deleted_resources(&plan, None), ["gone"].into());
         assert_eq!(changed_by_module_path(&plan, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
+    }
+
+    #[test]
+    fn only_deletions_of_applied_resources_count() {
+        let deleted = |address, module, index| json!({"address": address, "module_address": module, "type": "t", "name": "n", "index": index, "change": {"actions": ["delete"]}});
+        let changes = json!([
+            deleted("escaped", "module.a", json!("${é}")),
+            deleted("single", "module.a.module.b[0]", Value::Null),
+            deleted("other key", "module.a", json!("0")),
+            deleted("other module", "module.a.module.b[1]", Value::Null),
+        ]);
+        let plan = TerraformPlan::from_json(json!({"resource_changes": changes}).to_string()).unwrap();
+        let ids = [
+            ResourceId::new(Some("module.a"), "t", "n", Some(&json!("${é}"))),
+            ResourceId::new(Some("module.a"), "t", "n", Some(&json!(0))),
+            ResourceId::new(Some("module.a.module.b[0]"), "t", "n", None),
+        ];
+        assert_eq!(deleted_resources(&plan, Some(&ids.into())), ["escaped", "single"].into());
+        assert_eq!(deleted_resources(&plan, None).len(), 4);
     }
 }

@@ -5,7 +5,7 @@
 //! | `applied/` | the instances of the last successful run | with each event |
 //! | `baseline/` | the instances that belong to an inherited state | when a task is removed or renamed |
 //! | `sync/` | the desired state of the last successful run, and any later manual edit | when the comparison changes |
-//! | `last-apply/` | the full inputs of the last successful run, for executors | after each successful module run |
+//! | `last-apply/` | the full inputs and the resources of the last successful run, for executors | after each successful module run |
 //! | `seen/` | the names in the latest attempt's inputs | when the attempt starts |
 //! | `fed/` | the hashes of those inputs | with each event |
 //! | `progress/` | what other tasks in the chain may rely on | when each attempt starts and finishes |
@@ -20,6 +20,7 @@ use super::{
     Undecodable, Values, WORKSPACE,
 };
 use crate::cluster::{ClusterVersion, Feature};
+use crate::ids::ResourceId;
 use crate::rollout::DependencyProgress;
 use crate::task::{RunId, SavedHistory, SeenNamesByQuery, TaskName};
 
@@ -132,12 +133,17 @@ pub(crate) fn seen_names_entry(task: &str, names: &SeenNamesByQuery) -> Entry {
 
 /// Returns the write for the full inputs of a module run that just succeeded. If they are too large or unknown, as for
 /// a run inherited from a previous leader, the write deletes the previous inputs instead.
-pub(crate) fn full_inputs_entry(task: &str, history: &SavedHistory, version: &ClusterVersion) -> Option<Entry> {
+pub(crate) fn full_inputs_entry(
+    task: &str,
+    history: &SavedHistory,
+    resources: Option<&[ResourceId]>,
+    version: &ClusterVersion,
+) -> Option<Entry> {
     let event = history.events.front()?;
     let revision = event.revision?;
     let deletion = delete_full_inputs(task, version)?;
     let Some(inputs) = history.attempts.latest.get() else { return Some(deletion) };
-    let entry = LAST_APPLY.put(task, &LastApply::new(event.id, revision, inputs.clone()));
+    let entry = LAST_APPLY.put(task, &LastApply::new(event.id, revision, inputs.clone(), resources));
     Some(if fits(&entry) { entry } else { deletion })
 }
 

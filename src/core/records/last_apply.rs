@@ -1,5 +1,6 @@
-//! The revision and the inputs with which a module was last applied.
+//! The revision and the inputs with which a module was last applied, and the resources that resulted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::definition::{Data, Query};
+use crate::ids::ResourceId;
 use crate::revision::RevisionId;
 use crate::rollout::OutputsByTask;
 use crate::task::{Inputs, RunId};
@@ -19,6 +21,9 @@ pub struct LastApply {
     pub run: RunId,
     /// The applied revision.
     pub revision: RevisionId,
+    /// The resources in the state after the apply, or `None` if its executor or leader did not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<BTreeSet<ResourceId>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     members: Option<Value>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -30,10 +35,11 @@ pub struct LastApply {
 
 impl LastApply {
     /// Creates the record for a successful run.
-    pub fn new(run: RunId, revision: RevisionId, inputs: Inputs) -> Self {
+    pub fn new(run: RunId, revision: RevisionId, inputs: Inputs, resources: Option<&[ResourceId]>) -> Self {
         Self {
             run,
             revision,
+            resources: resources.map(|ids| ids.iter().copied().collect_set()),
             outputs: inputs.redacted().outputs,
             members: inputs.members,
             data: inputs.data.into_iter().collect(),

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::ids::ResourceId;
+
 /// A lazily parsed state file. Missing or unreadable data is treated as unknown, never as empty.
 #[derive(Default, Deserialize)]
 pub struct StateFile<'a> {
@@ -92,6 +94,19 @@ impl<'a> StateFile<'a> {
             return Err(ListingError::UnknownFormat);
         }
         Ok(StateListing { outputs: field(self.outputs)?, resources: field(self.resources)? })
+    }
+
+    /// Identifies each managed resource instance, unless the resources are unknown.
+    pub fn resource_ids(&self) -> Option<Vec<ResourceId>> {
+        let mut ids = Vec::new();
+        for StateFileResource { module, kind, name, instances, .. } in
+            self.resources()?.iter().filter(|resource| resource.is_managed())
+        {
+            ids.extend(
+                instances.iter().map(|it| ResourceId::new(module.as_deref(), kind, name, it.index_key.as_ref())),
+            );
+        }
+        Some(ids)
     }
 
     fn resources(&self) -> Option<Vec<StateFileResource>> {

@@ -11,6 +11,7 @@ use quorate_core::coordinator::Plan;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
 use quorate_core::delegation::{DelegatedRuns, DelegationRules, DelegationTiming, LeaderResponse};
 use quorate_core::rollout::Outputs;
+use quorate_core::state::ResourceId;
 use quorate_core::task::resource_changes::ResourceChanges;
 use quorate_core::task::{RunId, TaskName};
 use quorate_core::workspace::Workspace;
@@ -201,7 +202,13 @@ impl DelegatedLeases {
         self.report_once(run, call, Feature::KilledListeners).await;
     }
 
-    /// Sends a detail of the run's event, unless the leader may predate `feature`.
+    /// Reports the resources that a successful apply left in the state to the leader.
+    pub(crate) async fn report_applied_resources(&self, run: RunId, resources: Vec<ResourceId>) {
+        let call = Call::AppliedResources { from: self.executor_process(), run, resources };
+        self.report_once(run, call, Feature::AppliedResources).await;
+    }
+
+    /// Sends a detail of the run's result, unless the leader may predate `feature`.
     async fn report_once(&self, run: RunId, call: Call, feature: Feature) {
         let is_supported = self.transport.views.borrow().version.allows(feature);
         if !self.contains(run) {

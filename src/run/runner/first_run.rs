@@ -2,8 +2,8 @@
 //! its path.
 //!
 //! A module may read files that are not part of the revision, so such a run plans before it applies. If the plan
-//! deletes a resource, a second plan with the last applied inputs shows whether the inputs are the cause. If they are
-//! not, an operator must approve the plan.
+//! deletes a resource of the last successful apply, a second plan with that apply's inputs shows whether the inputs are
+//! the cause. If they are not, an operator must approve the plan.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -80,7 +80,7 @@ impl<'a> FirstRunCheck<'a> {
         let run = self.workspace.run;
         let plan = read_plan(json)?;
         let moved_resources = changed_by_module_path(&plan, &self.paths);
-        let mut deletions = deleted_resources(&plan);
+        let mut deletions = deleted_resources(&plan, self.last_apply.resources.as_ref());
         if !moved_resources.is_empty() {
             return Ok(self.require_approval(
                 "change",
@@ -146,7 +146,7 @@ impl<'a> FirstRunCheck<'a> {
             }
         }
         let plan = read_plan(&json)?;
-        Ok(deleted_resources(&plan).into_iter().map(str::to_owned).collect_set())
+        Ok(deleted_resources(&plan, None).into_iter().map(str::to_owned).collect_set())
     }
 
     async fn write_inputs(&self, inputs: &Inputs) -> Result<(), AttemptError> {
