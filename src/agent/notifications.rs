@@ -191,7 +191,7 @@ impl Notifier {
             return true;
         }
         let is_subscribed = |kind| self.sender.settings().events.contains(&kind);
-        let mut covering_kind = covered_by(entry).filter(|kind| is_subscribed(*kind));
+        let mut covering_kind = covered_by(entry, &self.tasks.borrow()).filter(|kind| is_subscribed(*kind));
         let rejection = Rejection::for_entry(entry, &self.tasks.borrow());
         if let Some(rejection) = rejection {
             let is_reported = delivered.contains(&rejection.id);
@@ -325,7 +325,7 @@ impl Notifier {
         }
         describe_task_event(&TaskEvent {
             task: task.clone(),
-            kind: TaskEventKind::Ended { event: run.clone(), is_recovery: true },
+            kind: TaskEventKind::Ended { event: run.clone(), follows_failure: true },
         })
     }
 
@@ -404,8 +404,12 @@ fn out_of_sync_marker(task: &str) -> String {
 }
 
 /// Returns the notification kind that already alerts an operator to this entry's cause, if any.
-fn covered_by(entry: &Entry) -> Option<Kind> {
+fn covered_by(entry: &Entry, tasks: &TasksSnapshot) -> Option<Kind> {
     let ClusterEvent::Task(event) = &entry.event else { return None };
+    if let TaskEventKind::Ended { event: run, follows_failure: true } = &event.kind {
+        let is_quiet = Trigger::parse(&run.trigger)?.is_quiet_retry_of(tasks.specs.get(&event.task)?);
+        return (is_quiet && run.is_failure()).then_some(Kind::Failure);
+    }
     let TaskEventKind::Behind(behind) = &event.kind else { return None };
     match behind.reason.kind {
         ObstacleKind::Held => Some(Kind::Hold),
@@ -462,13 +466,14 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
     match kind {
         // The result of a drift check is reported as drift.
         TaskEventKind::Ended { event, .. } if event.has_trigger(Trigger::DriftCheck) => None,
-        TaskEventKind::Ended { event, is_recovery } => {
+        TaskEventKind::Ended { event, follows_failure } => {
             let (id, subject) = (format!("run-{}", event.id), task_subject(Some(event.id.to_string())));
             if event.is_failure() {
                 let error = event.error.clone().unwrap_or_default();
                 let status_text = if event.result == RunResult::TimedOut { "timed out" } else { "failed" };
                 return Some((Kind::Failure, id, subject, format!("task {task} {status_text}"), error));
             }
+            let is_recovery = *follows_failure && event.result == RunResult::Success;
             is_recovery.then(|| (Kind::Recovery, id, subject, format!("task {task} recovered"), String::new()))
         }
         TaskEventKind::Plan(plan) if plan.decision.is_none() => {

@@ -6,12 +6,13 @@
 //! 2. Without a leader, the task is *blocked*.
 //! 3. An obstacle that needs attention makes the task *blocked*, *needs approval* or *failing*.
 //! 4. After a failed attempt, an out-of-sync task stays *failing* during retries, pauses and closed windows.
-//! 5. Otherwise the task is *running*, *waiting* or *in sync*. Drift checks and inspections do not count as running.
+//! 5. Otherwise the task is *running*, *waiting* or *in sync*. Drift checks, repeats and inspections do not count as
+//!    running.
 
 #[cfg(test)]
 mod tests;
 
-use quorate_core::task::report::{Activity, RunEvent, TaskReport};
+use quorate_core::task::report::{Activity, TaskReport};
 use quorate_core::task::{Obstacle, ObstacleKind, Trigger};
 use quorate_report::error_summary;
 
@@ -22,7 +23,7 @@ use crate::bodies::{StatusSummary, SummaryStatus};
 pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
     let (status, reason) = decide(task, has_leader);
     let error =
-        failed_run(task).and_then(|run| run.error.as_deref()).or(attempt_error(task)).filter(|_| status != InSync);
+        task.failed_run().and_then(|run| run.error.as_deref()).or(attempt_error(task)).filter(|_| status != InSync);
     StatusSummary {
         status,
         reason: reason.split_whitespace().collect::<Vec<_>>().join(" "),
@@ -32,7 +33,8 @@ pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
 
 fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
     let is_drift_check = task.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
-    let is_running = has_leader && matches!(task.activity, Activity::Running(_)) && !is_drift_check;
+    let is_repeat = task.run.as_ref().is_some_and(|run| run.is_repeat);
+    let is_running = has_leader && matches!(task.activity, Activity::Running(_)) && !is_drift_check && !is_repeat;
     if !task.enabled {
         return if is_running {
             (Running, "the task is disabled, but a run is still in progress")
@@ -46,7 +48,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
     if let Some(obstacle) = urgent_obstacle(task) {
         return (classify(obstacle, task), &obstacle.text);
     }
-    let has_failed = failed_run(task).is_some();
+    let has_failed = task.failed_run().is_some();
     let has_drift = task.drift.as_ref().is_some_and(|drift| drift.detected.is_some());
     match &task.out_of_sync {
         Some(_) if has_failed && is_running => (Failing, "the last run failed, and a new run is in progress"),
@@ -61,6 +63,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
         }
         None if has_drift => (InSync, "no changes are pending, but resources have drifted"),
         None if is_drift_check => (InSync, "no changes are pending, and a drift check is in progress"),
+        None if is_repeat => (InSync, "no changes are pending, and the command is running again to correct any drift"),
         None => (InSync, "no changes are pending"),
     }
 }
@@ -123,10 +126,4 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
 
 fn attempt_error(task: &TaskReport) -> Option<&str> {
     task.run.as_ref()?.attempt_error.as_deref()
-}
-
-/// The latest run, if it failed. Ignores drift checks, and interrupted runs, which are repeated.
-fn failed_run(task: &TaskReport) -> Option<&RunEvent> {
-    let latest = task.events.iter().find(|run| !run.is_interrupted() && !run.has_trigger(Trigger::DriftCheck));
-    latest.filter(|run| run.is_failure())
 }

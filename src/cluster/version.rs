@@ -101,6 +101,8 @@ pub enum Feature {
     PublishedHealth,
     /// A member tells the leader which listening processes a run left behind.
     KilledListeners,
+    /// A command has a `drift` block, so it runs again when it is idle.
+    Repeats,
     /// A member tells the leader which resources a successful apply left in the state.
     AppliedResources,
 }
@@ -137,7 +139,7 @@ impl Feature {
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
             Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
-            Self::AppliedResources => 10,
+            Self::Repeats | Self::AppliedResources => 10,
         }
     }
 
@@ -156,6 +158,7 @@ impl Feature {
             Self::ResourceChanges => "the changed resources of delegated runs",
             Self::KilledListeners => "the killed listeners of delegated runs",
             Self::AppliedResources => "the applied resources of delegated runs",
+            Self::Repeats => "`drift` in a task with a `command`",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",

@@ -362,6 +362,7 @@ driver "terraform" {
 #   # policy { command = ["conftest", "test", "-"] }
 #
 #   # How often to check the resources for drift from the module, and whether to "report" or "correct" it.
+#   # A command can only "correct": it runs again whenever it has been idle for this long.
 #   # drift { every = "1h" action = "report" }
 #
 #   # The user to run as ("user" or "user:group"). The agent must be root. With no_new_privs, sudo has no effect. The

@@ -57,6 +57,22 @@ fn two_slashes_in_the_path_of_a_module_get_a_warning_with_the_form_that_works() 
 }
 
 #[test]
+fn a_command_gets_a_warning_only_for_settings_without_effect() {
+    let watching = "command = [\"a\"]\n condition \"services\" { names = [\"web\"] }";
+    for (settings, warning) in [
+        ("skip_unchanged = true", "`skip_unchanged = true` has no effect"),
+        ("skip_unchanged = false", ""),
+        ("drift { every = \"1m\" action = \"correct\" }", ""),
+        ("policy { retry_later_cap = \"5m\" }", ""),
+        ("policy { retry_later_cap = \"5m\" retries = 0 }", "does not run again automatically"),
+    ] {
+        let warnings = good(&task(&format!("{watching}\n {settings}"))).metadata.warnings;
+        assert_eq!(warnings.len(), usize::from(!warning.is_empty()), "{settings}: {warnings:?}");
+        assert!(format!("{warnings:?}").contains(warning), "{settings}: {warnings:?}");
+    }
+}
+
+#[test]
 fn the_documented_default_is_the_default() {
     let documented = good(DEFAULT);
     assert_eq!(documented.metadata.warnings, Vec::new());
@@ -346,6 +362,10 @@ fn task_errors_are_reported() {
         (
             task("command = [\"a\"]\n drift { every = \"1h\" }"),
             "`drift` needs a task with a `module`: a command cannot report what it would change",
+        ),
+        (
+            task("command = [\"a\"]\n drift { every = \"1h\" action = \"correct\" }"),
+            "`drift` on a command needs a `condition` that watches services, keys or members",
         ),
         (task("module = \"m/x\"\n policy { lost_apply = \"stop\" }"), "invalid `lost_apply` value \"stop\""),
         (task("module = \"m/x\"\n drift {}"), "`drift` needs `every`"),

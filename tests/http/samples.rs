@@ -131,6 +131,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             deleted: false,
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
+                is_repeat: false,
                 attempt_error: None,
                 tickets: Vec::new(),
                 id: RunId::from_u128(9),

@@ -16,7 +16,8 @@ pub struct SyncBody {
     /// Why the task is out of sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ObstacleBody>,
-    /// Whether the wait is unintentional and only an operator can resolve it.
+    /// Whether the wait is unintentional and needs an operator: it does not clear automatically, or a command that does
+    /// not set `retry_later` failed.
     pub needs_person: bool,
     /// Whether the task has waited longer than `warn_behind`, excluding intentional waits.
     pub overdue: bool,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::DateTime;
 use quorate_core::definition::{Site, SourceId};
 use quorate_core::task::RunId;
-use quorate_core::task::report::{ActiveRun, RunResult, Status};
+use quorate_core::task::report::{ActiveRun, RunEvent, RunResult, Status};
 use quorate_core::task::sync::OutOfSync;
 
 use super::*;
@@ -17,6 +17,7 @@ const CASES: &[(&str, &str, SummaryStatus)] = &[
     ("", "scheduled success", InSync),
     ("paused window", "in-sync", InSync),
     ("running", "in-sync drift-check", InSync),
+    ("running", "in-sync repeat", InSync),
     ("running", "in-sync applying", Running),
     ("running", "applying", Running),
     ("paused running", "applying", Running),
@@ -81,7 +82,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
     let obstacles: Vec<Obstacle> = obstacles.split_whitespace().map(obstacle).collect();
     let reason = obstacles.first().filter(|_| !facts.contains("in-sync")).cloned();
     let results = facts.split(' ').filter_map(|fact| serde_json::from_value::<RunResult>(fact.into()).ok());
-    let triggers = [("applying", Trigger::Schedule), ("drift-check", Trigger::DriftCheck)];
+    let triggers = [("applying", Trigger::Schedule), ("drift-check", Trigger::DriftCheck), ("repeat", Trigger::Drift)];
     let run = triggers.into_iter().find(|(fact, _)| facts.contains(fact)).map(|(_, trigger)| ActiveRun {
         id,
         start_time: now,
@@ -91,6 +92,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         input_changes: None,
         agent: None,
         revision_number: None,
+        is_repeat: facts.contains("repeat"),
         attempt_error: facts.contains("retrying").then(|| "HTTP 403".to_owned()),
     });
     TaskReport {

@@ -184,7 +184,8 @@ impl<'a> Digest<'a> {
             Some(obstacle) => {
                 let verb =
                     if matches!(obstacle.name.as_str(), "failed" | "retry" | "parked") { "retries" } else { "resumes" };
-                Some(format!("{verb} in {}", remaining(obstacle.until.as_deref()?)?))
+                let next_retry = task.next_retry.as_deref().filter(|_| obstacle.name == "failed");
+                Some(format!("{verb} in {}", remaining(obstacle.until.as_deref().or(next_retry)?)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,
             None if is_failing => Some(format!("retries in {}", remaining(task.next_retry.as_deref()?)?)),

@@ -87,16 +87,18 @@ fn find_by_full_id(client: &Client, run_id: &str, name: &str) -> Option<RunBody>
 
 /// Waits for a run's result, which is available shortly after its log ends, and fails if the run failed.
 fn check_result(client: &Client, run: &RunBody) -> Result<(), Failure> {
-    let is_inspection = |run: &RunBody| {
-        run.state == "ended" && run.outcome.is_none()
-            || run.trigger.as_deref().and_then(Trigger::parse) == Some(Trigger::DriftCheck)
-    };
-    if is_inspection(run) {
+    let trigger = run.trigger.as_deref().and_then(Trigger::parse);
+    let is_inspection = run.state == "ended" && run.outcome.is_none() || trigger == Some(Trigger::DriftCheck);
+    if is_inspection {
         return Ok(());
     }
     let mut last_response = None;
     for _ in 0..RESULT_RETRIES.0 {
-        last_response = client.call(GET_RUN.with_path_param(&run.id)).ok();
+        last_response = match client.call(GET_RUN.with_path_param(&run.id)) {
+            // A command's repeat leaves no data if it succeeds.
+            Err(ClientError::Api { status, .. }) if status == 404 && trigger == Some(Trigger::Drift) => return Ok(()),
+            result => result.ok(),
+        };
         let response: Option<RunText> = last_response.as_ref().and_then(|value| client.deserialize(value).ok());
         if let Some(finished_run) = response.map(|response| response.run).filter(|run| run.outcome.is_some()) {
             return require_success(&finished_run);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::definition::Query;
 use quorate_core::definition::duration::show;
-use quorate_core::definition::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
+use quorate_core::definition::spec::{Guards, Park, Retry, RetryLater, TaskSpec};
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawPolicy, RawTask};
@@ -56,12 +56,7 @@ pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Diagnostic
 }
 
 /// Resolves `retry_later` and its backoff.
-pub(super) fn retry_later(
-    raw: Option<&Spanned<RawPolicy>>,
-    condition: &Condition,
-    work: &Work,
-    problems: &mut Diagnostics,
-) -> RetryLater {
+pub(super) fn retry_later(raw: Option<&Spanned<RawPolicy>>, problems: &mut Diagnostics) -> RetryLater {
     let default = RetryLater::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return default };
     let (raw_base, raw_cap) = (raw.retry_later_base.as_ref(), raw.retry_later_cap.as_ref());
@@ -71,14 +66,16 @@ pub(super) fn retry_later(
         (default.base, default.cap),
         problems,
     );
-    let policy = RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap };
-    if let Some(unused_setting) =
-        raw_base.or(raw_cap).filter(|_| !policy.is_enabled_for(condition, matches!(work, Work::Terraform(_))))
-    {
+    RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap }
+}
+
+/// Warns about a backoff for a task that is not retried later.
+pub(super) fn check_unused_backoff(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
+    let Some(raw) = task.policy.as_ref().filter(|_| !spec.retries_later()) else { return };
+    if let Some(unused_setting) = raw.value.retry_later_base.as_ref().or(raw.value.retry_later_cap.as_ref()) {
         let diagnostic = Diagnostic::warning("this task does not run again automatically after a failure");
         problems.add(diagnostic.at(&unused_setting.key, "never used").help("set retry_later = true"));
     }
-    policy
 }
 
 /// Returns the initial and maximum backoff. If only one is set, the other's default is adjusted to fit.

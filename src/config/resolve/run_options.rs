@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{
-    Approval, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, Work,
+    Approval, Condition, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, Work,
 };
 use quorate_terraform::template::is_template_variable;
 
@@ -26,7 +26,7 @@ const DRIFT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const RESERVED_VARIABLES: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
 
 /// Resolves a task's run options. `work` is the task's module or command.
-pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> RunOptions {
+pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems: &mut Diagnostics) -> RunOptions {
     RunOptions {
         env: run_env(task.run_env.as_ref(), problems),
         run_as: task.run_as.as_ref().and_then(|raw| run_as(raw, problems)),
@@ -36,9 +36,9 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> R
         revokes_secrets: task.policy.iter().flat_map(|policy| &policy.value.revoke_secrets).any(|it| it.value),
         review: review(task, work, problems),
         rollout: super::rollout::task(task, work, problems),
-        drift: drift(task, work, problems),
+        drift: drift(task, work, condition, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
-        applies_unchanged: task.skip_unchanged.as_ref().is_some_and(|it| !it.value),
+        applies_unchanged: applies_unchanged(task, work, problems),
         ignores_data_sources: task.ignore_data_sources.as_ref().is_some_and(|it| it.value),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
         ..RunOptions::default()
@@ -61,12 +61,31 @@ fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> 
     raw.value == "hold"
 }
 
-/// Resolves a task's `drift` block, which is valid only for a module.
-fn drift(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> Option<Drift> {
+/// Whether `skip_unchanged` is turned off. A command runs for every trigger either way.
+fn applies_unchanged(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> bool {
+    let Some(raw) = &task.skip_unchanged else { return false };
+    if raw.value && matches!(work, Work::Command { .. }) {
+        let warning = Diagnostic::warning("`skip_unchanged = true` has no effect on a task with a `command`");
+        let help = "remove it. To run the command less often, use a longer `buffer_period`";
+        problems.add(warning.at(&raw.key, "every trigger runs a command").help(help));
+    }
+    !raw.value
+}
+
+/// Resolves a task's `drift` block. A command cannot detect drift, but can correct it by running again.
+fn drift(task: &RawTask, work: &Work, condition: &Condition, problems: &mut Diagnostics) -> Option<Drift> {
     let raw = task.drift.as_ref()?;
-    if let Work::Command { .. } = work {
+    let is_command = matches!(work, Work::Command { .. });
+    if is_command && raw.value.action.as_ref().is_none_or(|action| action.value == "report") {
         let message = "`drift` needs a task with a `module`: a command cannot report what it would change";
-        problems.add(Diagnostic::error(message).at(&raw.key, "drift cannot be detected").help("remove it"));
+        let help = "to run the command again whenever it has been idle for `every`, set action = \"correct\"";
+        problems.add(Diagnostic::error(message).at(&raw.key, "drift cannot be detected").help(help));
+        return None;
+    }
+    if is_command && !condition.watches_data() {
+        let message = "`drift` on a command needs a `condition` that watches services, keys or members";
+        let help = "remove it. To run the command periodically, use `condition \"schedule\"`";
+        problems.add(Diagnostic::error(message).at(&raw.key, "the task watches nothing").help(help));
         return None;
     }
     let Some(every) = &raw.value.every else {
@@ -77,8 +96,11 @@ fn drift(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> Option<Drif
     if every.value < DRIFT_INTERVAL_MIN {
         let message = format!("`every` in `drift` must be at least {}", show(DRIFT_INTERVAL_MIN));
         let diagnostic = Diagnostic::error(message).at(&every.span, "too often");
-        problems
-            .add(diagnostic.help("each check runs a Terraform plan, which queries the provider for every resource"));
+        problems.add(diagnostic.help(if is_command {
+            "each repeat runs the whole command against the device"
+        } else {
+            "each check runs a Terraform plan, which queries the provider for every resource"
+        }));
     }
     let corrects = raw.value.action.as_ref().is_some_and(|action| match action.value.as_str() {
         "report" => false,

@@ -94,11 +94,11 @@ pub(crate) fn resolve_task(
     let (work, quoted) = work::work(block, format, config_context, problems);
     let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
-    let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);
+    let retry_later = policy::retry_later(task.policy.as_ref(), problems);
     let mut queries = condition.queries();
     queries.extend(inputs.iter().flat_map(ModuleInput::queries));
     let guards = policy::guards(task, &queries, problems);
-    TaskSpec {
+    let spec = TaskSpec {
         description: task.description.as_ref().map(|it| it.value.clone()).unwrap_or_default(),
         enabled: task.enabled.as_ref().is_none_or(|it| it.value),
         buffer: buffer::task(task.buffer_period.as_ref(), context.buffer, &condition, problems),
@@ -112,17 +112,19 @@ pub(crate) fn resolve_task(
             .as_ref()
             .map_or_else(|| context.working_dir.join(&name), |dir| config_context.path(&dir.value)),
         name: name.into(),
-        condition,
         inputs,
         run: RunOptions {
             retry_later,
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
             inherited: inherited_defaults(task),
             quoted,
-            ..run_options::task(task, &work, problems)
+            ..run_options::task(task, &work, &condition, problems)
         },
+        condition,
         work,
-    }
+    };
+    policy::check_unused_backoff(task, &spec, problems);
+    spec
 }
 
 /// Returns the global defaults that this task does not override.

@@ -8,7 +8,7 @@
 //!
 //! - After its [`EventReplay`], a leader publishes a run's end event at most once, and no further events for that run.
 //! - Every start event is followed by an end event, unless leadership is lost first. This includes runs that leave no
-//!   history entry: drift checks and runs of deleted tasks.
+//!   history entry: drift checks, successful repeats and runs of deleted tasks.
 //!
 //! An end event has no start event if the run was a scheduled run with nothing to do, a new task's first run, or a
 //! previous leader's run.
@@ -56,8 +56,8 @@ pub enum TaskEventKind {
     Ended {
         /// The run's result.
         event: RunEvent,
-        /// Whether this is the first success after a failure.
-        is_recovery: bool,
+        /// Whether the task's previous result was a failure. If so, a success is a recovery.
+        follows_failure: bool,
     },
     /// Drift was detected or resolved.
     Drift(DriftState),
@@ -90,15 +90,11 @@ impl TaskEvent {
 }
 
 impl TaskEventKind {
-    /// Builds a run's end event, including whether the task recovered. `earlier_runs` is ordered latest first.
+    /// Builds a run's end event, including whether the task was failing. `earlier_runs` is ordered latest first.
     fn ended<'a>(event: &RunEvent, earlier_runs: impl IntoIterator<Item = &'a RunEvent>) -> Self {
         // A pending plan is not a success yet, and an interrupted run says nothing about the task's health.
-        let is_success = |event: &RunEvent| event.result == RunResult::Success;
-        let last_result = || earlier_runs.into_iter().find(|event| event.is_failure() || is_success(event));
-        Self::Ended {
-            event: event.clone(),
-            is_recovery: is_success(event) && last_result().is_some_and(RunEvent::is_failure),
-        }
+        let last_result = earlier_runs.into_iter().find(|it| it.is_failure() || it.result == RunResult::Success);
+        Self::Ended { event: event.clone(), follows_failure: last_result.is_some_and(RunEvent::is_failure) }
     }
 }
 
@@ -327,7 +323,7 @@ impl OpenRun {
             exit_code,
             ..RunEvent::new(run.id, result, run.trigger.as_str(), epoch.0, run.start_time)
         };
-        TaskEvent { task, kind: TaskEventKind::Ended { event, is_recovery: false } }
+        TaskEvent { task, kind: TaskEventKind::Ended { event, follows_failure: false } }
     }
 }
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{Condition, TaskSpec};
+use super::spec::TaskSpec;
 
 /// The backoff for rerunning a task after all attempts of a run failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RetryLater {
-    /// Whether to rerun the task. If `None`, only module tasks that watch data are rerun.
+    /// Whether to rerun the task. If `None`, [`TaskSpec::retries_later`] decides. That decision is never stored.
     pub enabled: Option<bool>,
     /// The initial delay, which doubles with each consecutive failed run.
     pub base: Duration,
@@ -29,11 +29,20 @@ impl RetryLater {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
 
-    /// Whether reruns are enabled for a task with this condition. They are off by default for commands, which may not
-    /// be idempotent, and for scheduled tasks, which run again anyway.
-    pub fn is_enabled_for(&self, condition: &Condition, is_module: bool) -> bool {
-        self.enabled.unwrap_or(is_module && !matches!(condition, Condition::Schedule { .. } | Condition::None))
+impl TaskSpec {
+    /// Whether the task runs again after a failed run. By default, a task that watches data does, except for a command
+    /// with `retries = 0`, which may not be safe to repeat. A scheduled task runs again anyway.
+    pub fn retries_later(&self) -> bool {
+        let may_repeat = self.module().is_some() || self.retry.retries > 0;
+        self.run.retry_later.enabled.unwrap_or(may_repeat && self.condition.watches_data())
+    }
+
+    /// Whether the task is a command that runs again after a failure although no operator asked for that. Its failure
+    /// still needs attention at once, and its retries are not reported.
+    pub fn retries_quietly(&self) -> bool {
+        self.module().is_none() && self.run.retry_later.enabled.is_none() && self.retries_later()
     }
 }
 
@@ -41,6 +50,5 @@ impl RetryLater {
 pub(crate) fn retry_delay(spec: &TaskSpec, failures: u32) -> Option<Duration> {
     let policy = spec.run.retry_later;
     let doublings = failures.checked_sub(1)?.min(31);
-    let is_enabled = policy.is_enabled_for(&spec.condition, spec.module().is_some());
-    is_enabled.then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap))
+    spec.retries_later().then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap))
 }

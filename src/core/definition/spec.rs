@@ -93,6 +93,12 @@ impl TaskSpec {
         matches!((&self.condition, &self.work), (Condition::Schedule { .. }, Work::Command { .. }))
     }
 
+    /// Whether the task corrects drift with *repeats*: a command has no plan, so it runs again whenever it was idle for
+    /// the interval in its `drift` block.
+    pub fn repeats(&self) -> bool {
+        self.module().is_none() && self.condition.watches_data() && self.run.drift.is_some_and(|drift| drift.corrects)
+    }
+
     /// Whether a condition trigger can be skipped if the run's inputs are unchanged. Commands, and modules that do not
     /// receive the data they watch, may read other data directly and are never skipped.
     pub fn skips_unchanged(&self) -> bool {
@@ -225,6 +231,11 @@ impl Condition {
     /// Whether the task has more than one `condition` block.
     pub fn has_multiple_blocks(&self) -> bool {
         matches!(self, Self::Multiple(_))
+    }
+
+    /// Whether changes to data trigger the task, rather than a schedule or nothing.
+    pub fn watches_data(&self) -> bool {
+        !matches!(self, Self::Schedule { .. } | Self::None)
     }
 
     /// Whether a change of the cluster membership triggers the task.

@@ -4,7 +4,7 @@
 //! the journal which runs hold a target and when it was last used.
 //!
 //! A task acquires all its targets at once, and never overtakes a task that has waited longer for the same target. This
-//! prevents both deadlock and starvation. Only drift checks can be overtaken.
+//! prevents both deadlock and starvation. Only drift checks and repeats can be overtaken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub enum TargetWait {
 /// A task's sort key in a queue. The lowest goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitingSince {
-    /// Whether the run is a drift check, which goes after all other runs.
-    pub is_drift_check: bool,
+    /// Whether the run is a drift check or a repeat, which goes after all other runs.
+    pub goes_last: bool,
     /// When the run became due, on the `Now::mono` clock. After a failover, this is the same for all tasks.
     pub due_at: Duration,
     /// The stored time of the task's oldest unapplied change, in Unix microseconds, or `i64::MAX` if there is none.

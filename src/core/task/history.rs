@@ -213,12 +213,18 @@ impl History {
         self.is_dirty = true;
     }
 
-    /// Returns the time from which the next drift check is scheduled. Returns `None`, meaning no check, if the latest
-    /// run did not apply successfully.
-    pub(super) fn last_verified(&self) -> Option<DateTime<Local>> {
-        let applied_at = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
-        let checked_at = self.saved.drift.as_ref().map(|drift| drift.checked_at);
-        self.saved.latest_run_applied().then(|| applied_at.max(checked_at).unwrap_or_default())
+    /// Records a successful repeat, which has no event. Like a check that finds no drift, it leaves only its time.
+    pub(super) fn record_repeat(&mut self, run: RunId, basis: AttemptBasis, at: DateTime<Local>) {
+        self.saved.last_success.fingerprint = basis.fingerprint;
+        self.saved.attempts.latest.end_run();
+        self.confirm_applied(basis);
+        self.record_drift(DriftState::after_check(None, Ok(None), run, at));
+    }
+
+    /// Returns when the last run, drift check or repeat finished. A skipped run does not count.
+    pub(super) fn idle_since(&self) -> DateTime<Local> {
+        let finished_at = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
+        finished_at.max(self.saved.drift.as_ref().map(|drift| drift.checked_at)).unwrap_or_default()
     }
 
     /// Whether the last check detected drift.

@@ -30,6 +30,12 @@ impl LogLimits {
         let per_task = (TOTAL_LOGS_MAX / task_count.max(1)).max(1);
         Self { keep: self.keep.min(per_task), ..self }
     }
+
+    /// The limits while the task has a run in progress. Its log evicts no other, because it may not be kept.
+    #[must_use]
+    pub fn with_active_run(self) -> Self {
+        Self { keep: self.keep + usize::from(self.keep > 0), ..self }
+    }
 }
 
 #[cfg(test)]

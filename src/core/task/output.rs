@@ -261,7 +261,7 @@ pub enum Trigger {
     Request,
     /// A drift check is due. It changes nothing.
     DriftCheck,
-    /// The task is correcting detected drift.
+    /// The task is correcting drift that a check detected, or is a command that [repeats](TaskSpec::repeats).
     Drift,
     /// An operator is running a manual Terraform command.
     Terraform,
@@ -277,6 +277,11 @@ impl Trigger {
     /// Whether the trigger is a change in the data that the condition watches.
     pub fn is_condition_change(self) -> bool {
         matches!(self, Self::Members | Self::Services | Self::CatalogServices | Self::ConsulKv)
+    }
+
+    /// Whether a failure of this task's run with this trigger is nothing new if the previous run failed too.
+    pub fn is_quiet_retry_of(self, task: &TaskSpec) -> bool {
+        self == Self::Retry && task.retries_quietly() || self == Self::Drift && task.repeats()
     }
 
     /// Returns the name used in events, inputs and logs.

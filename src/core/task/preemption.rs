@@ -35,7 +35,7 @@ pub(super) fn interrupt_blocking_checks(
     let ready =
         std::iter::successors(task_states.next_ready(None, false), |key| task_states.next_ready(Some(*key), false));
     let mut queued: Vec<_> =
-        ready.map(|key| &task_states[key.id]).take(QUEUE_HEAD_LEN).filter(|it| !it.is_drift_check_due()).collect();
+        ready.map(|key| &task_states[key.id]).take(QUEUE_HEAD_LEN).filter(|it| !it.goes_last()).collect();
     // A queued run needs the capacity of only one check, preferably one that is already stopping.
     checks.stable_sort_by_key(|id| !task_states[*id].run.as_ref().is_some_and(|run| run.is_preempted));
     checks.retain(|id| {
@@ -75,7 +75,7 @@ fn has_due_apply(task_state: &TaskState) -> bool {
 fn blocks_target(check: &TaskState, task_states: &TaskStates, scheduler: &Scheduler, at: Moment) -> bool {
     let Some(run) = &check.run else { return false };
     let mut waiting = scheduler.targets.blocked_by(run.id, &scheduler.blocks.targets, at.mono);
-    waiting.any(|task| task_states.get(task).is_some_and(|it| !it.is_drift_check_due()))
+    waiting.any(|task| task_states.get(task).is_some_and(|it| !it.goes_last()))
 }
 
 /// Whether a ready task could start on the agent that executes a check, if that agent had free capacity.

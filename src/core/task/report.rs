@@ -184,6 +184,8 @@ pub struct ActiveRun {
     pub agent: Option<MemberId>,
     /// The number of the revision that the latest attempt uses, if that revision is stored.
     pub revision_number: Option<u64>,
+    /// Whether the run only [repeats](crate::definition::TaskSpec::repeats) the last successful one.
+    pub is_repeat: bool,
     /// The error of the run's latest failed attempt, if it had one.
     pub attempt_error: Option<String>,
 }
@@ -291,6 +293,14 @@ pub struct TaskReport {
     pub conflicts: Vec<KeyConflict>,
     /// The listening processes that were terminated after the last successful run, or after a later one.
     pub killed_listeners: Vec<String>,
+}
+
+impl TaskReport {
+    /// Returns the latest run, if it failed. Ignores drift checks, and interrupted runs, which are repeated.
+    pub fn failed_run(&self) -> Option<&RunEvent> {
+        let latest = self.events.iter().find(|run| !run.is_interrupted() && !run.has_trigger(Trigger::DriftCheck));
+        latest.filter(|run| run.is_failure())
+    }
 }
 
 /// The number of events retained per task.

@@ -65,6 +65,7 @@ pub(crate) fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Featu
         (spec.condition.has_multiple_blocks(), Feature::RepeatedConditions),
         (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
         (spec.inventory_queries().next().is_some(), Feature::Inventory),
+        (spec.repeats(), Feature::Repeats),
     ];
     features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
 }
@@ -144,7 +145,7 @@ impl Scheduler {
         {
             let out_of_sync_since =
                 task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
-            let since = WaitingSince { is_drift_check: kind == RunKind::DriftCheck, due_at, out_of_sync_since };
+            let since = WaitingSince { goes_last: task_state.goes_last(), due_at, out_of_sync_since };
             self.targets.join_queue(task_state.name(), targets, since)
         } else {
             self.targets.leave_queue(task_state.name())

@@ -27,7 +27,7 @@ use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
-use super::output::{Trigger, TriggerTimes};
+use super::output::{Inputs, Trigger, TriggerTimes};
 use super::report::{RunEvent, RunResult};
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
@@ -365,9 +365,10 @@ impl TaskState {
 
     /// Records a trigger. With `buffer`, this starts or extends a buffer period. Otherwise the task is due immediately.
     pub(super) fn add_trigger(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
-        if trigger != Trigger::DriftCheck {
-            // An apply supersedes the pending drift check, and must not be treated as one.
-            self.pending.take_if(|pending| pending.trigger == Trigger::DriftCheck);
+        let drift_trigger = self.drift_trigger();
+        if trigger != drift_trigger {
+            // An apply supersedes the pending drift check or repeat, and must not be treated as one.
+            self.pending.take_if(|pending| pending.trigger == drift_trigger);
         }
         let previous_state = self.pending.as_ref().map(|pending| pending.buffer_state);
         let buffer_state = match (previous_state, buffer) {
@@ -393,11 +394,16 @@ impl TaskState {
         }
     }
 
+    /// Returns the trigger that fires when the task has been idle for the interval in its `drift` block.
+    fn drift_trigger(&self) -> Trigger {
+        if self.definition.spec.repeats() { Trigger::Drift } else { Trigger::DriftCheck }
+    }
+
     /// Handles the timers that have expired. Returns whether anything changed.
     pub(super) fn expire_timers(&mut self, now: Moment) -> bool {
         let mut changed = self.parked_until.take_if(|until| until.mono <= now.mono).is_some();
         if self.schedule.next_drift_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
-            self.add_trigger(Trigger::DriftCheck, None, now);
+            self.add_trigger(self.drift_trigger(), None, now);
             changed = true;
         }
         if self.schedule.next_retry.take_if(|next| next.mono <= now.mono).is_some() && self.may_retry() {
@@ -435,9 +441,27 @@ impl TaskState {
         }
     }
 
-    /// Whether the run that is due is a drift check.
-    pub(super) fn is_drift_check_due(&self) -> bool {
-        matches!(self.due_run(), Some((RunKind::DriftCheck, _)))
+    /// Whether the run that is due yields to all others, because it is a drift check or a repeat.
+    pub(super) fn goes_last(&self) -> bool {
+        matches!(self.due_run(), Some((RunKind::DriftCheck, _))) || self.is_repeat_due()
+    }
+
+    /// Whether the next run repeats a command that is in sync.
+    fn is_repeat_due(&self) -> bool {
+        self.one_off.is_none() && self.pending_trigger().is_some_and(|trigger| self.is_repeat(trigger))
+    }
+
+    fn is_repeat(&self, trigger: Trigger) -> bool {
+        trigger == Trigger::Drift && self.definition.spec.repeats() && self.applied().difference().is_none()
+    }
+
+    /// Whether the current run, if it succeeds, leaves nothing to record or to pass on to other tasks.
+    pub(super) fn is_uneventful_repeat(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| {
+            run.attempt.is_repeat
+                && run.cancelled_by.is_none()
+                && run.killed_listeners == self.history.killed_listeners()
+        })
     }
 
     /// Returns the obstacles that block this kind of run and are not bypassed by a pending request.
@@ -611,11 +635,17 @@ impl TaskState {
         self.definition.may_run() && self.previous_run_wait.is_none() && self.pending.is_none() && self.run.is_none()
     }
 
-    /// When the next drift check is due. If the clock was set back, this is at most one interval from now.
+    /// When the next drift check or repeat is due. If the clock was set back, this is at most one interval from now.
+    /// A check needs a successful apply to compare with. A repeat only must not undo a cancellation.
     fn drift_due(&self, at: Moment) -> Option<Duration> {
         let interval = self.definition.spec.run.drift?.every;
-        let elapsed = (at.wall - self.history.last_verified()?).to_std().unwrap_or_default();
-        Some(at.mono.saturating_add(interval.saturating_sub(elapsed)))
+        let is_active = match self.history.latest()?.result {
+            RunResult::Success => true,
+            RunResult::Cancelled => false,
+            _ => self.definition.spec.repeats(),
+        };
+        let elapsed = (at.wall - self.history.idle_since()).to_std().unwrap_or_default();
+        is_active.then(|| at.mono.saturating_add(interval.saturating_sub(elapsed)))
     }
 
     /// Makes `run` the current run, and starts a new attempt with these inputs. The attempt serves all pending
@@ -627,6 +657,12 @@ impl TaskState {
         inputs: AttemptInputs,
         inputs_version: u64,
     ) {
+        // The sync status does not cover `module_input` data.
+        let has_same_data =
+            |previous: &Inputs| previous.data_hash(&inputs.spec) == inputs.inputs.data_hash(&inputs.spec);
+        let is_repeat = self.is_repeat(run.trigger)
+            && run.attempt.number == 0
+            && self.history.attempts().latest.get().is_some_and(has_same_data);
         if run.kind.applies() {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             basis.follows_stale_runs = true;
@@ -644,7 +680,7 @@ impl TaskState {
             run.request.requested_by = self.requests.requested_by.take().or(run.request.requested_by);
         }
         run.phase = RunPhase::Started;
-        run.attempt = CurrentAttempt { number: run.attempt.number, basis, ..CurrentAttempt::default() };
+        run.attempt = CurrentAttempt { number: run.attempt.number, basis, is_repeat, ..CurrentAttempt::default() };
         self.run = Some(Box::new(run));
         self.last_run.inherited_run_inputs = None;
         self.schedule.next_drift_check = None;

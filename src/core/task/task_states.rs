@@ -32,10 +32,11 @@ impl TaskStateId {
 }
 
 /// A task's position in the ready queue. Tasks whose latest run was interrupted go first, because that run may be
-/// partially applied. After that, tasks are ordered by due time, then by configuration order. Drift checks go last.
+/// partially applied. After that, tasks are ordered by due time, then by configuration order. Drift checks and
+/// repeats go last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadyQueueKey {
-    is_drift_check: bool,
+    goes_last: bool,
     is_uninterrupted: bool,
     since: Duration,
     pub(super) id: TaskStateId,
@@ -485,7 +486,7 @@ impl IndexKeys {
                 .chain(task_state.next_pass_at)
                 .min(),
             ready_key: task_state.ready_since().map(|since| ReadyQueueKey {
-                is_drift_check: task_state.is_drift_check_due(),
+                goes_last: task_state.goes_last(),
                 is_uninterrupted,
                 since,
                 id,

@@ -90,6 +90,7 @@ fn report() -> TaskReport {
             Hold::lost_apply("web", RunId::from_bytes([1; 16]), &"a1"),
         ],
         run: Some(ActiveRun {
+            is_repeat: false,
             attempt_error: None,
             id: RunId::from_u128(0),
             start_time: time,

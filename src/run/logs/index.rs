@@ -62,6 +62,11 @@ impl Index {
         self.logs.is_empty()
     }
 
+    /// Whether the latest log is incomplete.
+    pub(super) fn has_active_run(&self) -> bool {
+        self.logs.last().is_some_and(StoredLog::is_open)
+    }
+
     pub(super) fn find(&self, run: RunId) -> Option<&StoredLog> {
         self.logs.iter().find(|log| log.run_prefix == id_prefix(run))
     }

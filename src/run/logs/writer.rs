@@ -175,6 +175,7 @@ impl LogWriter {
                 Job::Store { live_log, timestamp, has_exited, .. } => {
                     let had_logs = !index.is_empty();
                     let text = self.text_to_store(live_log, &index, *has_exited).await;
+                    let limits = if *has_exited { limits } else { limits.with_active_run() };
                     batch.add_log(&mut index, (task, live_log.run), &text, limits, *timestamp);
                     if !has_exited {
                         index.mark_open(live_log.run);
@@ -284,7 +285,7 @@ impl LogWriter {
         for (key, value) in indexes {
             let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
             let mut index = Index::decode(Some(&value));
-            let freed_slots = index.prune(limits, now);
+            let freed_slots = index.prune(if index.has_active_run() { limits.with_active_run() } else { limits }, now);
             if freed_slots.is_empty() || batch.entries.len() > PRUNE_BATCH_MAX {
                 // The next check deletes the rest.
                 continue;

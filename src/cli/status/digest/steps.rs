@@ -67,7 +67,7 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
     }
     let next_retry = row.task.next_retry.as_deref().and_then(|time| time::parse(time, &row.now));
     if row.status == SummaryStatus::Failing
-        && row.obstacles.iter().all(|it| it.name == "failed")
+        && row.obstacles.iter().all(|it| it.name == "failed" && it.command.is_none())
         && next_retry.is_some_and(|time| time - row.now > LONG_BACKOFF)
     {
         steps.push(Step { purpose: "After a fix, to retry", task, command: format!("quorate task run {task}") });

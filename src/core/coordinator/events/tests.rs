@@ -48,7 +48,7 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
     let words = |event: &TaskEvent| match &event.kind {
         TaskEventKind::Started(_) => "started".to_owned(),
         TaskEventKind::Cancelled(_) => "cancelled".to_owned(),
-        TaskEventKind::Ended { is_recovery: true, .. } => "recovers".to_owned(),
+        TaskEventKind::Ended { event, follows_failure: true } if event.result == GOOD => "recovers".to_owned(),
         TaskEventKind::Ended { event, .. } => format!("ended: {}", event.outcome()),
         TaskEventKind::Drift(_) => "drift".to_owned(),
         TaskEventKind::Held(hold) => format!("held: {}", hold.reason.as_str()),
@@ -60,14 +60,14 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
 }
 
 #[test]
-fn only_a_success_after_a_failure_is_a_recovery() {
+fn only_a_success_ends_a_series_of_failures() {
     let (planned, interrupted) = (RunResult::Planned, RunResult::Interrupted);
-    let recovers = |outcomes: &[RunResult]| {
+    let follows_failure = |outcomes: &[RunResult]| {
         let events: Vec<_> = outcomes.iter().map(|outcome| event(1, 7, *outcome)).collect();
-        matches!(TaskEventKind::ended(&events[0], &events[1..]), TaskEventKind::Ended { is_recovery: true, .. })
+        matches!(TaskEventKind::ended(&events[0], &events[1..]), TaskEventKind::Ended { follows_failure: true, .. })
     };
-    assert!(recovers(&[GOOD, BAD]) && recovers(&[GOOD, planned, interrupted, BAD]));
-    assert!(!recovers(&[GOOD, GOOD, BAD]) && !recovers(&[planned, BAD]) && !recovers(&[BAD, BAD]));
+    assert!(follows_failure(&[GOOD, BAD]) && follows_failure(&[BAD, planned, interrupted, BAD]));
+    assert!(!follows_failure(&[GOOD, GOOD, BAD]) && !follows_failure(&[BAD]));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
-use crate::task::report::{ActiveRun, Activity, ERROR_MAX, RunResult, Status, TaskReport};
+use crate::task::report::{ActiveRun, Activity, ERROR_MAX, RunEvent, RunResult, Status, TaskReport};
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
 impl TaskState {
@@ -66,6 +66,7 @@ impl TaskState {
             tickets: run.request.tickets.clone(),
             input_changes: run.input_changes.clone(),
             revision_number: run.attempt.revision_number,
+            is_repeat: run.attempt.is_repeat,
             attempt_error: run.errors.last().map(|error| truncate_error(error.clone(), ERROR_MAX)),
             agent: self.last_run.executor.clone(),
         })
@@ -108,7 +109,7 @@ impl TaskState {
         {
             return Activity::Running(run.started_at);
         }
-        let has_work = self.pending.is_some() || self.regular_run().is_some();
+        let has_work = self.pending.is_some() && !self.is_repeat_due() || self.regular_run().is_some();
         // These obstacles are shown even if no run is due.
         let is_always_shown = |kind| match kind {
             ObstacleKind::Unreadable | ObstacleKind::Held | ObstacleKind::Parked => true,
@@ -143,8 +144,9 @@ impl TaskState {
     /// outside a window: it stores the decision, and only the run is deferred.
     pub(in crate::task) fn suggests_command(&self, verb: &str) -> bool {
         let command = format!("quorate task {verb} {}", self.name());
+        let is_decision = |it: &Obstacle| it.kind == ObstacleKind::Failed || self.needs_decision(it);
         self.definition.exists()
-            && self.visible_obstacles().iter().any(|it| it.command() == Some(&command) && self.needs_decision(it))
+            && self.visible_obstacles().iter().any(|it| it.command() == Some(&command) && is_decision(it))
     }
 
     /// Whether an obstacle of this kind keeps the task out of sync.
@@ -169,6 +171,7 @@ impl TaskState {
             ObstacleKind::Disabled => self.obstacles.iter().all(|it| it.kind != ObstacleKind::Held),
             // A run may already be creating the next plan.
             ObstacleKind::Rejected => !self.is_requested() && self.progress().is_none(),
+            ObstacleKind::Failed if self.retries_after_wait() => false,
             kind => obstacle.command().is_some() && kind.waiver() != Waiver::Force,
         }
     }
@@ -178,10 +181,14 @@ impl TaskState {
         self.obstacles.iter().any(|it| matches!(it.kind, ObstacleKind::Approval | ObstacleKind::Rejected))
     }
 
-    /// Why no run is due although the task needs one.
+    /// Why no run is due although the task needs one. A failure remains the reason during its quiet retries, so that it
+    /// does not stop and start needing attention with each of them.
     fn idle_obstacle(&self) -> Option<Obstacle> {
+        let spec = &self.definition.spec;
         let needs_run = self.history.saved().sync.differs_since.is_some();
-        if !needs_run || self.pending.is_some() || self.regular_run().is_some() || self.has_plan() {
+        let has_failed = self.history.latest().is_some_and(RunEvent::is_failure) && !self.is_requested();
+        let mut triggers = self.pending_trigger().into_iter().chain(self.regular_run().map(|run| run.trigger));
+        if !needs_run || !triggers.all(|it| has_failed && it.is_quiet_retry_of(spec)) || self.has_plan() {
             return None;
         }
         let task = self.name();
@@ -209,11 +216,15 @@ impl TaskState {
             (Some((run, advice)), Some(latest)) if latest.id == *run => format!("{text}. {advice}"),
             _ => text,
         };
+        let command = format!("quorate task run {task}");
         let obstacle = match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min()
         {
+            _ if kind == ObstacleKind::Failed && spec.retries_quietly() => {
+                kind.cleared_by(command, format!("{text}. It is retried automatically"))
+            }
             Some(next) => kind.until(next, text),
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
-            None => kind.cleared_by(format!("quorate task run {task}"), text),
+            None => kind.cleared_by(command, text),
         };
         Some(Obstacle { suggests_rollback: suspect_revision.is_some(), ..obstacle })
     }

@@ -76,6 +76,8 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) number: u32,
     /// The inputs that the attempt applies.
     pub(in crate::task) basis: AttemptBasis,
+    /// Whether the attempt [repeats](crate::definition::TaskSpec::repeats) the last success, with the same inputs.
+    pub(in crate::task) is_repeat: bool,
     /// When the process exited. Set while the result is being replicated to a majority.
     pub(in crate::task) exited_at: Option<DateTime<Local>>,
     pub(in crate::task) executor: Option<MemberId>,

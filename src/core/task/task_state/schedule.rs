@@ -20,7 +20,7 @@ pub(in crate::task) struct Schedule {
     pub(in crate::task) next: Option<DateTime<Local>>,
     /// The last scheduled time that fired. No scheduled time fires twice.
     pub(in crate::task) last_tick: Option<DateTime<Local>>,
-    /// When the next drift check is due.
+    /// When the next drift check or repeat is due.
     pub(in crate::task) next_drift_check: Option<Duration>,
     /// When the task runs again after a failed run.
     pub(in crate::task) next_retry: Option<Moment>,

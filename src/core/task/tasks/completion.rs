@@ -38,7 +38,7 @@ impl AttemptCompletion<'_> {
             return;
         }
         let effect = match outcome {
-            Outcome::Success if run.kind.applies() => Effect::Applied,
+            Outcome::Success if run.kind.applies() && !self.task_state.is_uneventful_repeat() => Effect::Applied,
             Outcome::Success => Effect::Confirmed,
             Outcome::Unchanged if run.kind.applies() && !self.task_state.history.latest_run_only_planned() => {
                 Effect::Confirmed
@@ -68,6 +68,7 @@ impl AttemptCompletion<'_> {
                 abort_run(self.task_state, RunResult::Cancelled, &cancel_message, self.outbox, self.at);
             }
             outcome if is_drift_check => self.finish_drift_check(outcome),
+            Outcome::Success if self.task_state.is_uneventful_repeat() => self.finish_repeat(),
             Outcome::Success | Outcome::Drifted(_) => {
                 self.finish_succeeded(RunResult::Success, "run succeeded".to_owned());
             }
@@ -110,6 +111,13 @@ impl AttemptCompletion<'_> {
         self.task_state.end_run(result, self.at);
         self.task_state.history.attempts_mut().needs_repeat = false;
         self.log(Level::Info, text);
+    }
+
+    /// Finishes a successful repeat without an event, because thousands of them would displace the useful ones.
+    fn finish_repeat(&mut self) {
+        let Some(run) = self.task_state.run.take() else { return };
+        self.task_state.history.record_repeat(run.id, run.attempt.basis, self.at.wall);
+        self.log(Level::Info, "run succeeded".to_owned());
     }
 
     /// Finishes a run whose plan awaits approval. The run still fails if an earlier attempt failed to apply the

@@ -48,7 +48,7 @@ fn a_failed_module_runs_again_less_and_less_often_until_it_succeeds() {
 }
 
 #[test]
-fn only_modules_that_watch_data_run_again_unless_the_policy_differs() {
+fn without_retries_only_modules_that_watch_data_run_again_unless_the_policy_differs() {
     let yearly = || on_schedule("a", "0 0 1 1 * 2090");
     for (spec, runs) in [
         (watching(), true),
@@ -123,4 +123,61 @@ fn a_task_that_is_disabled_or_switched_off_meanwhile_does_not_run() {
         world.pass(3_600.0);
         assert_eq!((world.take_starts(), world.report("a").next_retry), (vec![], None));
     }
+}
+
+/// Fails all attempts of the run that has just started.
+fn fail_run(world: &mut World) {
+    for backoff in [2.0, 3.0, 0.0] {
+        let start = world.started();
+        world.fail(&start, "the device is away");
+        world.pass(backoff);
+    }
+}
+
+#[test]
+fn a_command_with_retries_runs_again_if_it_watches_data() {
+    let never = RunOptions { retry_later: with(Some(false), command("a")).run.retry_later, ..RunOptions::default() };
+    for (spec, expected) in [
+        (on_members("a", None), vec!["a retry 0"]),
+        (TaskSpec { run: never, ..on_members("a", None) }, vec![]),
+        (command("a"), vec![]),
+        (on_schedule("a", "0 0 1 1 * 2090"), vec![]),
+    ] {
+        let mut world = World::idle_leader(vec![spec.clone()]);
+        world.request("a").unwrap();
+        fail_run(&mut world);
+        world.pass(60.0);
+        assert_eq!(world.take_starts(), expected, "{spec:?}");
+    }
+}
+
+#[test]
+fn a_failed_command_needs_attention_from_its_failure_until_a_retry_succeeds() {
+    let needs_attention = |world: &World| world.report("a").out_of_sync.is_some_and(|it| it.needs_attention());
+    let mut world = World::idle_leader(vec![on_members("a", None)]);
+    world.members(&["b"]);
+    fail_run(&mut world);
+    for minutes in [1.0, 2.0, 4.0, 8.0] {
+        assert!(needs_attention(&world) && world.report("a").next_retry.is_some());
+        world.pass(minutes * 60.0);
+        assert!(needs_attention(&world) && !world.starts.is_empty());
+        fail_run(&mut world);
+    }
+    world.pass(16.0 * 60.0);
+    world.succeed();
+    assert_eq!(world.notifications, ["failed", "in-sync"]);
+}
+
+#[test]
+fn a_failed_command_waits_for_a_pause_and_still_accepts_a_request() {
+    let mut world = World::idle_leader(vec![on_members("a", None)]);
+    world.members(&["b"]);
+    fail_run(&mut world);
+    world.tasks.obstacles().set_pause(Some(pause()));
+    world.pass(3_600.0);
+    assert_eq!(world.reason("a"), Some("paused"));
+    assert!(world.starts.is_empty() && world.tasks.view().suggests_command("a", "run"));
+    world.tasks.obstacles().set_pause(None);
+    world.pass(0.0);
+    assert_eq!(world.take_starts(), ["a retry 0"]);
 }

@@ -3,6 +3,7 @@
 mod order;
 mod outputs;
 mod pools;
+mod repeats;
 mod wait;
 
 use super::data::{named, on_services, service};
