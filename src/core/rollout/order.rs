@@ -108,6 +108,8 @@ pub struct ChangedInputs {
     pub task: TaskName,
     /// The queries whose result changed for this task.
     pub queries: Vec<Query>,
+    /// Whether one of those results changed in more than the output of health checks.
+    pub alters_inputs: bool,
     /// Whether the task gained or lost an instance, provided that other tasks in its chain also have instances.
     pub instances_changed: bool,
     /// Whether the outputs of a dependency changed.
@@ -116,6 +118,16 @@ pub struct ChangedInputs {
     pub fallbacks_changed: bool,
     /// Whether an earlier task has a new successful run.
     pub is_due: bool,
+}
+
+impl ChangedInputs {
+    /// Adds a query if its result changed.
+    fn compare(&mut self, query: &Query, old: Option<&QueryResult>, new: &QueryResult) {
+        if old.is_none_or(|old| old.data != new.data) {
+            self.queries.push(query.clone());
+            self.alters_inputs |= old.is_none_or(|old| old.digest != new.digest);
+        }
+    }
 }
 
 impl RolloutOrder {
@@ -291,13 +303,11 @@ impl RolloutOrder {
             let mut changed = ChangedInputs { task, fallbacks_changed, ..ChangedInputs::default() };
             // A task that leaves its chain receives the changes that were deferred.
             for (query, old) in self.unchained_results.remove(&changed.task).unwrap_or_default() {
-                if results.get(&query).is_some_and(|new| new.data != old.data) {
-                    changed.queries.push(query);
-                }
+                changed.compare(&query, Some(&old), results.get(&query).unwrap_or(&old));
             }
             if let Some((node, (choice, successes))) = self.nodes.get_mut(&changed.task).zip(evaluation) {
                 if let Some((choice, previous)) = choice.as_ref().zip(node.choice.as_ref()) {
-                    (changed.queries, changed.instances_changed) = choice.differences(previous);
+                    choice.add_differences(previous, &mut changed);
                 }
                 changed.instances_changed &= !node.position.upstream.is_empty() || !node.position.downstream.is_empty();
                 changed.outputs_changed = std::mem::take(&mut node.outputs_changed);

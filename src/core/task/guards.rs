@@ -25,6 +25,11 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
     }
 }
 
+/// Whether a guard blocked the task at the last scheduling pass, and accepts its current inputs.
+pub(super) fn is_released(task_state: &TaskState, sources: &Sources) -> bool {
+    task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard) && violation(task_state, sources).is_none()
+}
+
 /// Returns why a task's guards reject its current inputs, whether or not a run is due. Guards are not evaluated while
 /// an input is missing.
 pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {

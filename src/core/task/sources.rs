@@ -60,14 +60,14 @@ impl Sources {
     }
 
     /// Stores a complete response to a query.
-    pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<Arc<Data>> {
+    pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<QueryResult> {
         let cached = self.data.get(query);
         if cached.is_some_and(|cached| cached.data == *data) {
             return Update::Unchanged;
         }
         let result = QueryResult::new(Arc::clone(data), cached);
-        let previous = self.data.insert(query.clone(), result).map(|it| it.data);
-        self.waits.record_result(query, previous.as_deref(), data, now);
+        let previous = self.data.insert(query.clone(), result);
+        self.waits.record_result(query, previous.as_ref().map(|it| &*it.data), data, now);
         previous.map_or(Update::First, Update::Changed)
     }
 
@@ -138,6 +138,11 @@ impl Sources {
     /// task last applied.
     pub(super) fn latest_result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
         self.data.get(query).or_else(|| self.order.fallback(&spec.name, query).filter(|_| spec.is_pool()))
+    }
+
+    /// Whether the latest response to this query differs from `previous` in more than the output of health checks.
+    pub(super) fn alters_inputs(&self, query: &Query, previous: &QueryResult) -> bool {
+        self.data.get(query).is_none_or(|latest| latest.digest != previous.digest)
     }
 
     /// Whether the source has responded to this query since this agent became the leader.

@@ -66,6 +66,8 @@ pub(super) struct PendingTrigger {
     pub(super) buffer_state: BufferState,
     /// When the first trigger fired.
     pub(super) first_fired_at: Duration,
+    /// Whether one of the triggers altered an input, rather than only the output of a health check, for example.
+    pub(super) alters_inputs: bool,
 }
 
 impl PendingTrigger {
@@ -84,6 +86,13 @@ pub(super) enum BufferState {
     Buffering { expires_at: Moment, max_expires_at: Moment },
     /// The task has been due since this time.
     Due(Duration),
+}
+
+impl BufferState {
+    fn start(buffer: Buffer, at: Moment) -> Self {
+        let max_expires_at = at.plus(buffer.max);
+        Self::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
+    }
 }
 
 /// A wait for a previous leader's run that may still be in progress.
@@ -374,10 +383,7 @@ impl TaskState {
         let buffer_state = match (previous_state, buffer) {
             (Some(BufferState::Due(_)), _) => return,
             (_, None) => BufferState::Due(at.mono),
-            (None, Some(buffer)) => {
-                let max_expires_at = at.plus(buffer.max);
-                BufferState::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
-            }
+            (None, Some(buffer)) => BufferState::start(buffer, at),
             (Some(BufferState::Buffering { max_expires_at, .. }), Some(buffer)) => {
                 BufferState::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
             }
@@ -389,8 +395,28 @@ impl TaskState {
             }
             pending => {
                 let first_fired_at = pending.as_ref().map_or(at.mono, |pending| pending.first_fired_at);
-                *pending = Some(PendingTrigger { trigger, buffer_state, first_fired_at });
+                *pending = Some(PendingTrigger { trigger, buffer_state, first_fired_at, alters_inputs: false });
             }
+        }
+    }
+
+    /// Records a trigger for a change in the watched data. A change that alters no input does not extend the buffer
+    /// period of one that does.
+    pub(super) fn add_change(&mut self, trigger: Trigger, buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
+        if alters_inputs || buffer.is_none() || !self.pending.as_ref().is_some_and(|pending| pending.alters_inputs) {
+            self.add_trigger(trigger, buffer, at);
+        }
+        self.pending.iter_mut().for_each(|pending| pending.alters_inputs |= alters_inputs);
+    }
+
+    /// Makes a run that is due wait for a new buffer period, because the change that unblocked it may be the first of
+    /// several.
+    pub(super) fn restart_buffer_period(&mut self, at: Moment) {
+        if let Some(buffer) = self.definition.spec.buffer
+            && let Some(pending @ PendingTrigger { buffer_state: BufferState::Due(_), .. }) = &mut self.pending
+        {
+            pending.buffer_state = BufferState::start(buffer, at);
+            pending.alters_inputs = true;
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
-use super::{DependencyNode, ResultsByQuery};
+use super::{ChangedInputs, DependencyNode, ResultsByQuery};
 use crate::definition::{Data, Instance, Query, QueryResult};
 use crate::ids::TaskName;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
@@ -69,13 +69,12 @@ impl fmt::Display for DeferredChanges {
 }
 
 impl ChosenInstances {
-    /// Returns the queries whose result changed, and whether an instance was added or removed.
-    pub(super) fn differences(&self, previous: &Self) -> (Vec<Query>, bool) {
-        let differing = self
-            .results
-            .iter()
-            .filter(|(query, result)| previous.results.get(*query).is_none_or(|it| it.data != result.data));
-        (differing.map(|(query, _)| query.clone()).collect(), self.instance_ids != previous.instance_ids)
+    /// Records the queries whose result changed, and whether an instance was added or removed.
+    pub(super) fn add_differences(&self, previous: &Self, changed: &mut ChangedInputs) {
+        for (query, result) in &self.results {
+            changed.compare(query, previous.results.get(query), result);
+        }
+        changed.instances_changed = self.instance_ids != previous.instance_ids;
     }
 
     /// Returns the time of the oldest source change that is missing from this choice.

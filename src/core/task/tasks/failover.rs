@@ -191,6 +191,7 @@ impl FailoverHandler<'_> {
                 trigger: Trigger::Request,
                 first_fired_at: at.mono,
                 buffer_state: BufferState::Due(at.mono),
+                alters_inputs: false,
             });
         }
         task_state.last_run.executor = Some(executor.clone());

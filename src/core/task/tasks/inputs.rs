@@ -12,7 +12,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::sources::{Sources, Update};
 use crate::task::task_state::{Moment, TaskState};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{MemberInput, Trigger};
+use crate::task::{MemberInput, Trigger, guards};
 
 /// How long a catalog trigger waits for related responses.
 ///
@@ -53,7 +53,7 @@ impl InputHandler<'_> {
             self.task_states.mark_dirty(id);
             if has_changed {
                 let watches_members = self.task_states[id].definition.spec.condition.watches_members();
-                self.record_change(id, watches_members.then_some(Trigger::Members), at);
+                self.record_change(id, watches_members.then_some(Trigger::Members), true, at);
             }
         }
         self.task_states.request_scheduling();
@@ -68,15 +68,23 @@ impl InputHandler<'_> {
             Update::Changed(before) => Some(before),
         };
         self.mark_one_offs_dirty();
-        for id in self.mark_query_users_dirty(query) {
+        let mut affected = self.mark_query_users_dirty(query);
+        for &id in &affected {
             let spec = &self.task_states[id].definition.spec;
             // A chained task is triggered by changes to its chosen instances instead.
             let is_chained = self.sources.order.result(&spec.name, query).is_some();
             if !is_chained && let Some(before) = &before {
-                self.record_change(id, trigger_for_change(&spec.condition, query, before, data), at);
+                let trigger = trigger_for_change(&spec.condition, query, &before.data, data);
+                self.record_change(id, trigger, self.sources.alters_inputs(query, before), at);
             }
         }
-        self.update_chain_inputs(ChangeOrigin::Source, at);
+        affected.extend(self.update_chain_inputs(ChangeOrigin::Source, at));
+        for id in affected {
+            // Instances return one by one, and a run with the first that satisfy the guard would remove the others.
+            if guards::is_released(&self.task_states[id], self.sources) {
+                self.task_states[id].restart_buffer_period(at);
+            }
+        }
         self.task_states.request_scheduling();
     }
 
@@ -140,7 +148,7 @@ impl InputHandler<'_> {
     }
 
     /// Records a change to a task's inputs. With a trigger, the task runs after its buffer period.
-    fn record_change(&mut self, id: TaskStateId, trigger: Option<Trigger>, at: Moment) {
+    fn record_change(&mut self, id: TaskStateId, trigger: Option<Trigger>, alters_inputs: bool, at: Moment) {
         let task_state = &mut self.task_states[id];
         self.sources.increment_version(task_state.name());
         if let Some(trigger) = trigger
@@ -148,7 +156,8 @@ impl InputHandler<'_> {
             && self.scheduler.is_leader()
         {
             let spec = &task_state.definition.spec;
-            task_state.add_trigger(trigger, spec.buffer.or_else(|| buffer_for_related_results(spec, trigger)), at);
+            let buffer = spec.buffer.or_else(|| buffer_for_related_results(spec, trigger));
+            task_state.add_change(trigger, buffer, alters_inputs, at);
             if !self.scheduler.settings.run_all_on_failover {
                 replace_skippable_trigger(task_state, trigger);
             }
@@ -203,10 +212,10 @@ fn trigger_in_chain(task_state: &mut TaskState, change: &ChangedInputs, origin: 
     if change.is_due {
         task_state.add_trigger(Trigger::After, None, at);
     } else if is_watched(task_state, change) {
-        task_state.add_trigger(Trigger::Services, buffer, at);
+        task_state.add_change(Trigger::Services, buffer, change.alters_inputs, at);
     } else if change.instances_changed && !is_scheduled {
         // The task's instances are only a `module_input`, but other tasks wait until it has applied them.
-        task_state.add_trigger(Trigger::After, buffer, at);
+        task_state.add_change(Trigger::After, buffer, true, at);
     }
 }
 

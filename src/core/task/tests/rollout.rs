@@ -1,5 +1,6 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
+mod buffers;
 mod order;
 mod outputs;
 mod pools;
