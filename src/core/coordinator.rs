@@ -52,6 +52,7 @@ mod deployments;
 mod desired;
 mod detached_runs;
 mod eligibility;
+mod enabling;
 mod events;
 mod first_init;
 mod inspections;

@@ -139,6 +139,12 @@ impl Callers {
         self.one_off_results.insert(run, result);
     }
 
+    /// Returns whether this run's plan has changes, if the run has planned the enabling of its task.
+    pub(super) fn enabling_plan(&self, run: RunId) -> Option<bool> {
+        let OneOffResult::Plan(plan) = self.one_off_results.get(&run)? else { return None };
+        self.one_off_run(run)?.plans_enabling().then_some(plan.changes_present)
+    }
+
     pub(super) fn take_result(&mut self, run: RunId) -> Option<OneOffResult> {
         self.one_off_results.remove(&run)
     }
@@ -300,7 +306,10 @@ pub(super) fn handle_one_off_finished(
             "task '{task}' was not enabled because it changed during the inspection: try again"
         )))),
         OneOffPurpose::Enable(requester) => {
-            run_status.and_then(|()| cx.set_enabled(&task, true, &requester)).map(|()| ChangeResponse::Done)
+            run_status.and_then(|()| cx.set_enabled(&task, true, &requester)).map(|()| {
+                super::enabling::handle_enabled(&task, run, requester.to_stored(), cx.state);
+                ChangeResponse::Done
+            })
         }
     };
     clean_up_one_off(&task, cx);

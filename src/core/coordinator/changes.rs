@@ -48,6 +48,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             Ok(Changed(ChangeResponse::Done))
         }
         Request::StateRemoved { task, to } => {
+            cx.state.term.drop_empty_plan(&task);
             super::renames::record_state_deleted(&task, to.as_ref(), cx);
             Ok(Changed(ChangeResponse::Done))
         }

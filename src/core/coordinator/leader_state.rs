@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
@@ -15,6 +16,7 @@ use super::definitions::Definitions;
 use super::deployments::PlannedRevision;
 use super::pausing::PauseState;
 use super::revisions::Revisions;
+use crate::definition::Fingerprint;
 use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::PersistedHistory;
@@ -49,6 +51,7 @@ pub(super) struct LeaderTaskState {
     pub(super) plan_basis: Option<PlanBasis>,
     /// The deployment whose plan the next apply uses.
     pub(super) confirmed_plan: Option<Box<PlannedRevision>>,
+    pub(super) empty_plan: Option<Box<EmptyPlan>>,
     /// The tickets of the stored requests whose run has not finished.
     pub(super) request_tickets: BTreeSet<u64>,
     /// The part of the task history that has been written to the registers.
@@ -60,6 +63,16 @@ pub(super) struct LeaderTaskState {
     pub(super) rename: Option<Rename>,
     /// The agent that last ran the task.
     pub(super) last_agent: Option<MemberId>,
+}
+
+/// A plan that showed no changes for a disabled task.
+#[derive(Debug)]
+pub(super) struct EmptyPlan {
+    /// The short digest of the revision.
+    pub(super) revision: Option<String>,
+    /// A hash of the inputs and the definition.
+    pub(super) inputs: Option<Fingerprint>,
+    pub(super) expires_at: Duration,
 }
 
 impl LeaderState {
@@ -118,6 +131,11 @@ impl LeaderState {
 
     pub(super) fn remove(&mut self, task: &str) -> LeaderTaskState {
         self.tasks.remove(task).unwrap_or_default()
+    }
+
+    /// Forgets a task's empty plan, because its Terraform state is about to change.
+    pub(super) fn drop_empty_plan(&mut self, task: &str) {
+        self.get_mut(task).into_iter().for_each(|it| it.empty_plan = None);
     }
 
     pub(super) fn is_undecodable(&self, task: &str) -> bool {

@@ -63,7 +63,7 @@ pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> PlanBasi
 
 /// Returns the short digest of the revision that a run uses or would use. Digests change on upgrade to cluster version
 /// 7.
-fn revision_digest(task: &TaskName, run: RunId, state: &State) -> Option<String> {
+pub(super) fn revision_digest(task: &TaskName, run: RunId, state: &State) -> Option<String> {
     let revision = state.term.revisions.for_run(run).or_else(|| state.registry.revision(task))?;
     state.view.version.allows(Feature::ExtensibleRecords).then(|| revision.digest().short().into())
 }
@@ -103,6 +103,9 @@ pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
 
 /// Returns whether a run that is about to start is needed. A run that would only regenerate the pending plan is not.
 pub(super) fn handle_start(start: &mut StartAttempt, state: &mut State) -> bool {
+    if start.writes_state() {
+        state.term.drop_empty_plan(&start.task);
+    }
     if start.kind == RunKind::Terraform && start.writes_state() {
         record_state_replaced(&start.task, state);
     }
@@ -187,6 +190,7 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 pub(super) fn record_state_replaced(task: &TaskName, state: &mut State) {
     state.tasks.histories().record_state_edited(task);
     super::deployments::drop_task_plans(task, state);
+    state.term.drop_empty_plan(task);
     if state.term.is_undecodable(task) {
         return;
     }

@@ -153,6 +153,9 @@ impl Attempt {
         if state.tasks.view().pending_trigger(&self.task) == Some(Trigger::Reload) {
             state.clear_cancellation(&self.task);
         }
+        if let Some((basis, has_changes)) = self.basis.as_ref().zip(state.term.callers.enabling_plan(self.entry.run)) {
+            super::enabling::record_plan(&self.task, basis, outcome == Outcome::Success && !has_changes, state);
+        }
         self.release_revision(&outcome, state);
         self.record_end(&outcome, end.interrupted, state);
         outcome

@@ -321,6 +321,15 @@ impl History {
         self.push(RunEvent { result, revision, is_skipped: true, ..event });
     }
 
+    /// Records a run that was not needed, because the resources already match `basis`.
+    pub(super) fn record_unneeded(&mut self, event: RunEvent, basis: AttemptBasis) {
+        self.saved.attempts.add_run(&event, None);
+        self.saved.drift.iter_mut().for_each(|drift| drift.detected = None);
+        self.clear_fingerprint();
+        self.record_skipped(event);
+        self.confirm_applied(basis);
+    }
+
     /// Returns the latest events, up to the number that a report shows.
     pub(super) fn events(&self) -> Vec<RunEvent> {
         self.saved.events.iter().take(EVENTS_SHOWN).cloned().collect()

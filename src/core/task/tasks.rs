@@ -44,22 +44,23 @@ use self::runs::RunHandler;
 use self::scheduling_pass::SchedulingPass;
 use self::view::TasksView;
 use self::wait::WaitHandler;
+use super::comparison::SyncCheck;
 use super::holds::{AffectedTasks, Holds};
 use super::manual::ManualRun;
 use super::outbox::Outbox;
-use super::report::TaskReport;
+use super::report::{RunEvent, RunResult, TaskReport};
 use super::scheduler::Scheduler;
 use super::sources::Sources;
 use super::task_state::{Moment, TaskState};
 use super::task_states::TaskStates;
 use super::timers::Timers;
 use super::{
-    Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput,
+    Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput, Trigger,
 };
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
-use crate::rollout::{DependencyProgress, RolloutBlocks};
+use crate::rollout::{DependencyProgress, Effect, RolloutBlocks};
 use crate::rules::{Rule, Rules};
 
 /// Why a task operation was rejected. A rejected operation has no effect.
@@ -303,6 +304,28 @@ impl Tasks {
         self.requests().check_can_queue_one_off(&spec.name)?;
         let id = self.definitions().task_for_one_off(&spec);
         Ok(self.requests().queue_one_off(id, spec, run.kind(), Some(run), Some(requested_by), at))
+    }
+
+    /// Records a task's current revision and inputs as applied, because a plan for them had no changes. This adds a
+    /// skipped run with the ID `run`. After an unsuccessful run, work may be left that no plan shows, such as the commit
+    /// on a firewall, so the task stays out of sync until it runs.
+    pub(crate) fn record_empty_plan(&mut self, task: &TaskName, run: RunId, requested_by: String, at: Moment) {
+        let is_settled = |it: &TaskState| {
+            it.run.is_none()
+                && !it.history.attempts().has_unknown_effects()
+                && it.history.latest().is_none_or(|event| event.result == RunResult::Success)
+        };
+        let Some((id, epoch)) = self.task_states.id_by_name_if(task, is_settled).zip(self.scheduler.lease) else {
+            return;
+        };
+        let task_state = &mut self.task_states[id];
+        let sync_check = SyncCheck { sources: &self.sources, rules: self.rules };
+        let basis = sync_check.attempt_basis(task_state, &task_state.definition.spec, at);
+        let event = RunEvent::new(run, RunResult::Success, Trigger::Request.as_str(), epoch.0, at.wall);
+        task_state.history.record_unneeded(RunEvent { requested_by: Some(requested_by), ..event }, basis);
+        self.sources.order.begin_attempt(task, run, false);
+        self.sources.order.end_attempt(task, run, Effect::Confirmed);
+        self.task_states.request_scheduling();
     }
 
     /// Finishes an attempt whose process exited or failed to start. Call it once for each [`TaskOutput::Start`].
