@@ -162,6 +162,28 @@ groups:
 
   - name: quorate-tasks
     rules:
+      - alert: QuorateTasksCannotSync
+        # Fires after 11 + 4 minutes. The cluster stores since when a task is out of sync, so a failover or a new reason does not
+        # restart that time. A long run or a wait for another task counts only after a failed run, and a wait that an operator
+        # chose restarts the time. The subquery bridges a failover, and `for` outlasts it, so that a brief obstacle does not page.
+        expr: >-
+          count by (job) (
+            time() - max by (job, task) (last_over_time((
+              quorate_task_behind_since_timestamp_seconds{
+                reason!~"approval|cancelled|disabled|not-run|paused|rejected|window",
+                reason!~"buffer-period|earlier-task|no-outputs|order|queued|running|target"
+              }
+              or (quorate_task_behind_since_timestamp_seconds and on (job, instance, task) quorate_task_failing == 1)
+            )[2m:30s])) > 11 * 60
+            unless on (job, task) last_over_time(quorate_task_behind_since_timestamp_seconds{
+              reason=~"approval|cancelled|disabled|not-run|paused|rejected|window"
+            }[11m])
+          ) unless on (job) max_over_time(quorate_paused[11m]) == 1
+        for: 4m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} tasks have been unable to sync for 15 minutes; see `quorate status`"
+          runbook: docs/operations.md#quoratetaskscannotsync
       - alert: QuorateTaskFailing
         expr: quorate_task_last_run_success == 0 and quorate_task_enabled == 1
         for: 5m
@@ -299,11 +321,11 @@ groups:
           summary: "{{ $labels.job }}: the {{ $labels.sink }} audit sink on {{ $labels.instance }} is failing"
           runbook: docs/operations.md#quorateauditsinkfails
       - alert: QuorateCertificateExpires
-        # A short-lived certificate is a problem only in the last twentieth of its lifetime.
+        # A short-lived certificate is a problem only in the last twentieth of its lifetime, which can be a few minutes.
         expr: >-
           quorate_api_certificate_expiry_timestamp_seconds - time() < 14 * 86400
           unless on (job, instance) quorate_cluster_health_problems{kind="certificate"} == 0
-        for: 1h
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the API certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

@@ -736,15 +736,24 @@ tests:
             exp_annotations:
               summary: "quorate-edge: the syslog audit sink on a1 is failing"
               runbook: docs/operations.md#quorateauditsinkfails
-  # ten days, no alert yet
-  - interval: 5m
+  # a one-hour certificate was not renewed
+  - interval: 30s
     input_series:
       - series: 'quorate_api_certificate_expiry_timestamp_seconds{job="quorate-edge", instance="a1"}'
-        values: "871200x40"
+        values: "480x16"
+      - series: 'quorate_cluster_health_problems{job="quorate-edge", instance="a1", kind="certificate"}'
+        values: "0x9 1x6"
     alert_rule_test:
-      - eval_time: 30m
+      - eval_time: 4m
         alertname: QuorateCertificateExpires
         exp_alerts: []
+      - eval_time: 6m
+        alertname: QuorateCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a1}
+            exp_annotations:
+              summary: "quorate-edge: the API certificate on a1 expires in 2m 0s"
+              runbook: docs/operations.md#quoratecertificateexpires
   # one day, no alert yet
   - interval: 5m
     input_series:
@@ -924,3 +933,139 @@ tests:
       - eval_time: 17m
         alertname: QuorateAuditSinkFails
         exp_alerts: []
+  # Consul is gone for two tasks, and the leader fails after 13 minutes and after 18
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="source-failing"}'
+        values: "0x12 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a2", task="lb", reason="no-inputs"}'
+        values: "_x14 0x3 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a3", task="lb", reason="no-inputs"}'
+        values: "_x19 0x1 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="fw", reason="guard"}'
+        values: "0x12 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a2", task="fw", reason="no-inputs"}'
+        values: "_x14 0x3 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a3", task="fw", reason="no-inputs"}'
+        values: "_x19 0x1 stale"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+      - eval_time: 16m
+        alertname: QuorateTasksCannotSync
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: 2 tasks have been unable to sync for 15 minutes; see `quorate status`"
+              runbook: docs/operations.md#quoratetaskscannotsync
+      - eval_time: 19m
+        alertname: QuorateTasksCannotSync
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: 2 tasks have been unable to sync for 15 minutes; see `quorate status`"
+              runbook: docs/operations.md#quoratetaskscannotsync
+      - eval_time: 24m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+  # runs keep timing out, and changes start the next one at once
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="running"}'
+        values: "0x20"
+      - series: 'quorate_task_failing{job="quorate-edge", instance="a1", task="lb"}'
+        values: "0x9 1x10"
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: QuorateTasksCannotSync
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: 1 tasks have been unable to sync for 15 minutes; see `quorate status`"
+              runbook: docs/operations.md#quoratetaskscannotsync
+  # waits that an operator chose, also after a failure, a long run, and waits for other tasks
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="approval", reason="approval"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="cancelled", reason="cancelled"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="disabled", reason="disabled"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="not-run", reason="not-run"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="paused", reason="paused"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="rejected", reason="rejected"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="window", reason="window"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="buffer-period", reason="buffer-period"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="earlier-task", reason="earlier-task"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="no-outputs", reason="no-outputs"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="order", reason="order"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="queued", reason="queued"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="running", reason="running"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="target", reason="target"}'
+        values: "0x20"
+      - series: 'quorate_task_failing{job="quorate-edge", instance="a1", task="window"}'
+        values: "1x20"
+      - series: 'quorate_task_failing{job="quorate-edge", instance="a1", task="running"}'
+        values: "0x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+  # a guard blocks a task while the cluster is paused
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="guard"}'
+        values: "0x20"
+      - series: 'quorate_paused{job="quorate-edge", instance="a1"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+  # a failover briefly delays a long run
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="running"}'
+        values: "0x15 stale 0x8"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="former-run"}'
+        values: "_x16 0 stale"
+    alert_rule_test:
+      - eval_time: 17m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+      - eval_time: 19m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+      - eval_time: 21m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+  # the device is down when a window opens after a night
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="window"}'
+        values: "-28800x2 stale"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="failed"}'
+        values: "_x3 -28800x17"
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+      - eval_time: 19m
+        alertname: QuorateTasksCannotSync
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: 1 tasks have been unable to sync for 15 minutes; see `quorate status`"
+              runbook: docs/operations.md#quoratetaskscannotsync

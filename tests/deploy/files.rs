@@ -79,6 +79,17 @@ fn every_obstacle_has_a_section_in_the_manual() {
 }
 
 #[test]
+fn the_alerts_name_only_existing_obstacles() {
+    let rules = text_of("deploy/prometheus/alerts.yml");
+    let matchers = rules.lines().map(str::trim).filter(|line| line.starts_with("reason"));
+    let names: BTreeSet<&str> = matchers.flat_map(|line| line.split('"').nth(1).unwrap().split('|')).collect();
+    let kinds = quorate_core::task::ObstacleKind::ALL;
+    assert!(names.is_subset(&kinds.iter().map(|kind| kind.name()).collect()), "{names:?}");
+    let mut intentional = kinds.iter().filter(|kind| kind.self_clearing("").is_intentional());
+    assert!(intentional.all(|kind| names.contains(kind.name())), "an intentional wait pages: {names:?}");
+}
+
+#[test]
 fn the_grafana_dashboard_is_well_formed() {
     let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();

@@ -172,6 +172,8 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
     let needs_attention =
         |task: &TaskReport| task.out_of_sync.as_ref().map(|it| i64::from(it.needs_attention() || it.is_overdue));
     labeled_gauge(out, "task_needs_attention", help, per_task(needs_attention))?;
+    let help = "1 if the last run failed or timed out, by task; interrupted runs are ignored";
+    labeled_gauge(out, "task_failing", help, per_task(|task| Some(i64::from(task.failed_run().is_some()))))?;
     let pending_plans = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
     let pending_plans = pending_plans.map(|(task, plan)| ([("task", task.as_str())], plan.created_at.timestamp()));
     let help = "Creation time of the plan awaiting approval, in Unix seconds, by task";
