@@ -39,6 +39,7 @@ mod secured;
 mod services;
 mod state;
 mod sync;
+mod unattended;
 mod unreadable_secrets;
 mod vault;
 mod waiting;

@@ -18,6 +18,7 @@
 //! - `devices` has tasks with ordering, a target and a window. `deployments` compares each apply with the reviewed
 //!   plan.
 //! - `blips` has network outages, paused machines and recovery time bounds.
+//! - `unattended` has devices that fail and must become right without an operator.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages.
 //!
@@ -59,6 +60,7 @@ mod stories;
 mod successes;
 mod sync;
 mod terraform;
+mod unattended;
 mod unsaved;
 mod witness;
 mod world;
@@ -92,8 +94,9 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         // A seed range in which nothing happened proves nothing.
         let client_stats = ["ticks", "first runs", "changes acknowledged", "reads"];
         let mut required_stats = vec!["processes"];
-        required_stats.extend((!scenario.has_pools()).then_some("states stored"));
-        let has_clients = !scenario.has_blips() && !scenario.has_pools() && !scenario.checks_health();
+        let has_own_tasks = scenario.has_pools() || scenario.is_unattended();
+        required_stats.extend((!has_own_tasks).then_some("states stored"));
+        let has_clients = !scenario.has_blips() && !has_own_tasks && !scenario.checks_health();
         required_stats.extend(client_stats.iter().filter(|_| has_clients));
         assert!(
             trace || required_stats.iter().all(|stat| band.stats.get(stat) > 0),
@@ -306,6 +309,23 @@ fn removing_guards_or_drift_checks_breaks_their_invariants() {
     for (scenario, invariant) in [(unguarded, "guard"), (unchecked, "drift")] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, invariant, &[invariant], 200, run).is_some(), "{invariant} holds");
+    }
+}
+
+#[test]
+fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants() {
+    let site = Scenario::UNATTENDED;
+    for (defect, scenario, invariant) in [
+        (
+            "no retries",
+            Scenario { mutate_task: |task| task.retry.retries *= u32::from(task.module().is_some()), ..site },
+            "catches up",
+        ),
+        ("no repeats", Scenario { mutate_task: |task| task.run.drift = None, ..site }, "catches up"),
+        ("no buffer", Scenario { mutate_task: |task| task.buffer = None, ..site }, "early removal"),
+    ] {
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
+        assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
     }
 }
 

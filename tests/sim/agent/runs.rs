@@ -314,6 +314,7 @@ impl World {
             GUARDED => (self.guarded.finish(&start), None),
             SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),
             LAB | SITE => self.finish_lab(&start),
+            task if super::unattended::has_device(task) => (self.finish_unattended(&start), None),
             task if super::devices::has_task(task) => (self.finish_device(&start), None),
             task if super::pools::device_of(task).is_some() => (self.finish_pool(&start), None),
             _ => (Outcome::Success, None),

@@ -201,6 +201,9 @@ impl Scenario {
     /// A scenario whose tasks and faults are defined in `blips`.
     pub(super) const BLIPS: Self = Self { name: "agent-blips", faults: &[], ..Self::MIXED };
     pub(super) const BLIPS_DELEGATED: Self = Self { name: "agent-blips-delegated", delegates: true, ..Self::BLIPS };
+    /// The tasks and devices from `unattended`.
+    pub(super) const UNATTENDED: Self = Self { name: "agent-unattended", ..Self::MIXED };
+    const UNATTENDED_DELEGATED: Self = Self { name: "agent-unattended-delegated", ..Self::DELEGATED };
     /// The tasks from `pools`, with site outages.
     pub(super) const POOLS: Self = Self {
         name: "agent-pools",
@@ -235,6 +238,8 @@ impl Scenario {
         Self::HEALTH_FIVE,
         Self::POOLS,
         Self::POOLS_DELEGATED,
+        Self::UNATTENDED,
+        Self::UNATTENDED_DELEGATED,
         Self::BLIPS,
         Self::BLIPS_DELEGATED,
         Self::BACKENDS,
@@ -315,6 +320,10 @@ impl Scenario {
         self.name.starts_with(Self::POOLS.name)
     }
 
+    pub(super) fn is_unattended(&self) -> bool {
+        self.name.starts_with(Self::UNATTENDED.name)
+    }
+
     pub(super) fn has_blips(&self) -> bool {
         self.name.starts_with(Self::BLIPS.name)
     }
@@ -328,6 +337,8 @@ impl Scenario {
     pub(super) fn due(&self) -> &'static [&'static str] {
         if self.checks_health() {
             &["rollouts", "tolerated losses"]
+        } else if self.is_unattended() {
+            &["later retries", "quiet repeats"]
         } else if self.has_edits() {
             &["plans applied", "states replaced"]
         } else if self.is_operated() {
@@ -463,8 +474,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     if scenario.name == Scenario::STORIES.name {
         return site.into_iter().collect();
     }
-    if scenario.name == Scenario::ADVICE.name {
-        let mut files = super::advice::tasks(host.site.edition);
+    if scenario.name == Scenario::ADVICE.name || scenario.is_unattended() {
+        let mut files =
+            if scenario.is_unattended() { super::unattended::tasks() } else { super::advice::tasks(host.site.edition) };
         files.iter_mut().for_each(scenario.mutate_task);
         return files;
     }

@@ -29,6 +29,7 @@ use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
 use super::sites::Sites;
 use super::successes::Success;
 use super::sync::Resources;
+use super::unattended::Unattended;
 use super::unsaved::Unsaved;
 use super::witness::Witness;
 use crate::event_queue::EventQueue;
@@ -91,6 +92,7 @@ pub(super) struct World {
     pub(super) site: Site,
     pub(super) deployments: Deployments,
     pub(super) setup: Setup,
+    pub(super) unattended: Unattended,
     pub(super) unsaved: Unsaved,
     /// The module task's name in the configuration files.
     pub(super) module: &'static str,
@@ -149,6 +151,7 @@ impl World {
             site: Site::default(),
             deployments: Deployments::default(),
             setup: Setup::from_seed(seed),
+            unattended: Unattended::default(),
             unsaved: Unsaved::default(),
             module: MODULE,
             checks: Checks::default(),
@@ -168,6 +171,9 @@ impl World {
         }
         if self.scenario.has_blips() {
             return self.play_blips();
+        }
+        if self.scenario.is_unattended() {
+            return self.play_unattended();
         }
         if self.scenario.has_pools() {
             return self.run_pools();
