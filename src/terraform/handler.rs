@@ -5,6 +5,7 @@
 mod panos;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -48,8 +49,8 @@ pub struct HandlerConfigError(String);
 #[error("{0}")]
 pub struct HandlerFailure(String);
 
-/// Returns the handlers for a task's providers, in order. `env` is the agent's environment. Any error is a
-/// configuration error, and the task must be rejected.
+/// Returns the handlers for a task's providers, in order. `env` is the agent's environment, with the variables that
+/// are set for the task's runs. Any error is a configuration error, and the task must be rejected.
 pub fn for_task(
     settings: &Settings,
     work: &TerraformWork,
@@ -62,7 +63,7 @@ pub fn for_task(
 fn for_provider(provider: &Provider, env: &BTreeMap<String, String>) -> Result<Option<Handler>, String> {
     match provider.name.as_str() {
         "panos" => {
-            let panos = Panos::new(&provider.args, env)?;
+            let panos = Panos::new(provider, env)?;
             Ok(provider.flag("auto_commit").then(|| Handler::Panos(Box::new(panos))))
         }
         "fake-sync" => match provider.args.get("name").and_then(Value::as_str) {
@@ -78,10 +79,15 @@ fn for_provider(provider: &Provider, env: &BTreeMap<String, String>) -> Result<O
 }
 
 impl Handler {
-    /// Runs the handler. An error makes the run fail.
-    pub async fn run(&self, called_handlers: &CalledHandlers) -> Result<(), HandlerFailure> {
+    /// Runs the handler. `env` and `dir` are Terraform's environment and directory. An error makes the run fail.
+    pub async fn run(
+        &self,
+        env: &[(String, String)],
+        dir: &Path,
+        called_handlers: &CalledHandlers,
+    ) -> Result<(), HandlerFailure> {
         match self {
-            Self::Panos(panos) => panos.commit(RETRIES, INITIAL_BACKOFF).await.map_err(HandlerFailure),
+            Self::Panos(panos) => panos.commit(env, dir, RETRIES, INITIAL_BACKOFF).await.map_err(HandlerFailure),
             Self::Fake { name, fails, succeeds_first } => {
                 let is_first_call = called_handlers.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
                 if *fails && !(is_first_call && *succeeds_first) {

@@ -302,7 +302,8 @@ impl WorkingDir<'_> {
     pub(super) async fn call_handlers(&self) -> Result<(), AttemptError> {
         for handler in &self.handlers {
             self.run.check_authority().await?;
-            self.run.wait_for(handler.run(&self.terraform.called_handlers)).await?.map_err(AttemptError::failed)?;
+            let call = handler.run(&self.env, self.run.dir(), &self.terraform.called_handlers);
+            self.run.wait_for(call).await?.map_err(AttemptError::failed)?;
         }
         Ok(())
     }

@@ -1,135 +1,162 @@
 //! Commits one administrator's changes on a PAN-OS device through its XML API.
 //!
-//! Requests are forms posted to `/api/`. The handler reads only the status, the code and the commit job ID from the XML
-//! responses.
+//! Requests are forms posted to `/api/`. A commit starts a job on the device, and succeeds only when that job does.
+
+pub(super) mod device;
+mod xml;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
-use quorate_base::http_client;
-use quorate_base::tls;
-use regex::Regex;
+use quorate_base::{http_client, runtime, tls};
+use reqwest::redirect::{Attempt, Policy};
 use serde_json::{Map, Value};
+
+use self::device::Device;
+use self::xml::XmlResponse;
+use super::Provider;
 
 /// The commit comment. Matches CTS, because operators filter their logs by it.
 const COMMENT: &str = "Consul-Terraform-Sync Commit";
-/// The "nothing to commit" response code for administrators with a custom role.
+/// The response codes that mean success. PAN-OS reports some failures with `status="success"` and another code.
+const SUCCESS_CODES: [&str; 3] = ["0", "19", "20"];
+/// With `status="success"`, the "nothing to commit" code for administrators with a custom role. With `status="error"`,
+/// the same code means that the device rejected the commit, for example during another commit or an HA sync.
 const NOTHING_TO_COMMIT: &str = "13";
 /// The job poll interval and the maximum number of polls. A commit on a large device takes minutes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: u32 = 1800;
 const RESPONSE_MAX: usize = 1024 * 1024;
+const REDIRECTS_MAX: usize = 10;
 
-/// A device and the administrator who commits there.
+/// The configuration of a `panos` provider.
 pub struct Panos {
-    url: String,
-    username: String,
-    password: String,
-    api_key: String,
-    verify: bool,
-    timeout: Duration,
+    args: Map<String, Value>,
+    /// The administrator to use if the run's own settings have none. The provider needs none with an API key.
+    default_username: Option<String>,
 }
 
 impl std::fmt::Debug for Panos {
-    /// Omits the password and API key.
+    /// Omits the arguments, which may contain a password or an API key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Panos").field("url", &self.url).field("username", &self.username).finish_non_exhaustive()
+        f.debug_struct("Panos").finish_non_exhaustive()
     }
 }
 
 impl Panos {
-    /// Creates a client from the provider's arguments, falling back to each argument's environment variable.
-    pub(super) fn new(args: &Map<String, Value>, env: &BTreeMap<String, String>) -> Result<Self, String> {
-        let setting = |name: &str| {
-            let argument =
-                args.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned));
-            let variable = format!("PANOS_{}", name.to_uppercase());
-            argument.filter(|text| !text.is_empty()).or_else(|| env.get(&variable).cloned()).unwrap_or_default()
-        };
-        let username = setting("username");
-        if username.is_empty() {
-            return Err(
-                "provider \"panos\" has no username: a commit is limited to the changes of one administrator; \
-                        set `username`, or PANOS_USERNAME in the agent's environment"
-                    .to_owned(),
-            );
+    /// Checks that the provider has a source for the username. Reads no file.
+    pub(super) fn new(provider: &Provider, env: &BTreeMap<String, String>) -> Result<Self, String> {
+        let variable = |env: &BTreeMap<String, String>| env.get("PANOS_USERNAME").filter(|it| !it.is_empty()).cloned();
+        let default_username = variable(&provider.task_env).or_else(|| variable(env));
+        if default_username.is_none() && !device::may_have_username(&provider.args) {
+            return Err(device::NO_USERNAME.to_owned());
         }
-        let or_default = |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
-        let (protocol, port) = (or_default(setting("protocol"), "https"), setting("port"));
-        let port = if port.is_empty() || port == "0" { String::new() } else { format!(":{port}") };
-        Ok(Self {
-            url: format!("{protocol}://{}{port}/api/", setting("hostname")),
-            username,
-            password: setting("password"),
-            api_key: setting("api_key"),
-            // Off by default, as in the provider, because devices ship with self-signed certificates.
-            verify: setting("verify_certificate") == "true",
-            timeout: Duration::from_secs(setting("timeout").parse().ok().filter(|seconds| *seconds > 0).unwrap_or(10)),
-        })
+        Ok(Self { args: provider.args.clone(), default_username })
     }
 
-    /// Commits and waits until the device reports completion.
-    pub(super) async fn commit(&self, retries: u32, initial_backoff: Duration) -> Result<(), String> {
-        let tls = tls::Client { verify: self.verify, ..tls::Client::default() };
-        let tls = tls.config().map_err(|error| format!("panos commit: {error}"))?;
-        let builder = http_client::builder(tls).timeout(self.timeout);
-        let http = builder.build().map_err(|error| format!("panos commit: {error}"))?;
-        let mut attempt = 0;
-        loop {
-            match self.try_commit(&http).await {
-                Ok(()) => return Ok(()),
-                Err(error) if attempt == retries => {
-                    let proxy_suffix = self.url.parse().map(|url| http_client::proxy_hint(&url)).unwrap_or_default();
-                    return Err(format!(
-                        "panos commit at {} failed {} times: {error}{proxy_suffix}",
-                        self.url,
-                        retries + 1
-                    ));
-                }
-                Err(_) => tokio::time::sleep(initial_backoff * 2_u32.saturating_pow(attempt)).await,
+    /// Commits on the device that the provider used in a run with this environment and directory, and waits until the
+    /// device reports completion.
+    pub(super) async fn commit(
+        &self,
+        env: &[(String, String)],
+        dir: &Path,
+        retries: u32,
+        initial_backoff: Duration,
+    ) -> Result<(), String> {
+        let mut commit = self.prepare(env, dir).await.map_err(|error| format!("panos commit: {error}"))?;
+        // The first failure often has the cause, and later ones only say that the device is busy.
+        let mut errors: Vec<String> = Vec::new();
+        for attempt in 0..=retries {
+            let Err(error) = commit.attempt().await else { return Ok(()) };
+            errors.retain(|earlier| reason(earlier) != reason(&error));
+            errors.push(error);
+            if attempt < retries {
+                tokio::time::sleep(initial_backoff * 2_u32.saturating_pow(attempt)).await;
             }
-            attempt += 1;
         }
+        let url = &commit.device.url;
+        let (attempts, errors, proxy_suffix) = (retries + 1, errors.join("; "), http_client::proxy_hint(url));
+        let origin = url.origin().ascii_serialization();
+        Err(format!("panos commit at {origin}{} failed {attempts} times: {errors}{proxy_suffix}", url.path()))
     }
 
-    async fn try_commit(&self, http: &reqwest::Client) -> Result<(), String> {
-        let key = if self.api_key.is_empty() {
-            let form = [("type", "keygen"), ("user", &self.username), ("password", &self.password)];
-            self.request(http, &form).await?.element("key").ok_or("the device returned no API key")?
-        } else {
-            self.api_key.clone()
-        };
-        let admin = escape_xml(&self.username);
-        let command = format!(
-            "<commit><description>{COMMENT}</description><partial><admin><member>{admin}</member></admin></partial></commit>"
-        );
-        let response = self.request(http, &[("type", "commit"), ("cmd", &command), ("key", &key)]).await?;
-        let Some(job) = response.element("job") else { return Ok(()) };
-        let command = format!("<show><jobs><id>{}</id></jobs></show>", escape_xml(&job));
+    async fn prepare(&self, env: &[(String, String)], dir: &Path) -> Result<Commit, String> {
+        let (args, username) = (self.args.clone(), self.default_username.clone());
+        let (env, dir) = (env.to_vec(), dir.to_owned());
+        let read = runtime::spawn_blocking(move || Device::read(&args, &env, &dir, username));
+        let device = read.await.map_err(|error| error.to_string())??;
+        let tls = tls::Client { verify: device.verify, ..tls::Client::default() };
+        let builder = http_client::builder(tls.config().map_err(|error| error.to_string())?);
+        let builder = builder.timeout(device.timeout).redirect(Policy::custom(redirect_within_host));
+        Ok(Commit { http: builder.build().map_err(|error| error.to_string())?, device, job: None })
+    }
+}
+
+/// The part of an error that stays the same if only the job ID differs.
+fn reason(error: &str) -> &str {
+    error.split_once(": ").map_or(error, |(_, reason)| reason)
+}
+
+/// Follows a redirect only on the same host, and never out of TLS, because every request contains a credential.
+fn redirect_within_host(attempt: Attempt<'_>) -> reqwest::redirect::Action {
+    let to = attempt.url();
+    match attempt.previous() {
+        [.., from] if from.host() != to.host() || (from.scheme() == "https" && to.scheme() != "https") => {
+            let to = to.origin().ascii_serialization();
+            attempt.error(format!("the device redirects to {to}, which must not receive the credentials"))
+        }
+        previous if previous.len() > REDIRECTS_MAX => attempt.error("too many redirects"),
+        _ => attempt.follow(),
+    }
+}
+
+/// One commit, with all its attempts.
+struct Commit {
+    device: Device,
+    http: reqwest::Client,
+    /// The job whose result is unknown. The next attempt resumes it: a second commit would find nothing to commit,
+    /// even if the job then fails.
+    job: Option<String>,
+}
+
+impl Commit {
+    async fn attempt(&mut self) -> Result<(), String> {
+        if self.device.api_key.is_empty() {
+            let form = [("type", "keygen"), ("user", &self.device.username), ("password", &self.device.password)];
+            self.device.api_key = self.request(&form).await?.value("key").ok_or("the device returned no API key")?;
+        }
+        if self.job.is_none() {
+            let admin = format!("<admin><member>{}</member></admin>", xml::escape(&self.device.username));
+            let command = format!("<commit><description>{COMMENT}</description><partial>{admin}</partial></commit>");
+            self.job = self.command("commit", &command).await?.value("job").filter(|job| job != "0");
+        }
+        let Some(job) = self.job.clone() else { return Ok(()) };
+        let command = format!("<show><jobs><id>{}</id></jobs></show>", xml::escape(&job));
         for _ in 0..POLLS_MAX {
-            let response = self.request(http, &[("type", "op"), ("cmd", &command), ("key", &key)]).await?;
-            if response.element("status").as_deref() == Some("FIN") {
-                return match response.element("result").as_deref() {
-                    Some("OK") => Ok(()),
-                    result => {
-                        let reason = response.element("line").unwrap_or_default();
-                        Err(format!("job {job} finished with {}: {reason}", result.unwrap_or("no result")))
-                    }
-                };
+            let response = self.command("op", &command).await?;
+            if response.value("status").as_deref() == Some("FIN") {
+                self.job = None;
+                let result = response.value("result").unwrap_or_else(|| "no result".to_owned());
+                let failure = || format!("job {job} finished with {result}: {}", response.lines("details"));
+                return if result == "OK" { Ok(()) } else { Err(failure()) };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("job {job} did not finish within {} seconds", POLL_INTERVAL.as_secs() * u64::from(POLLS_MAX)))
     }
 
-    async fn request(&self, http: &reqwest::Client, form: &[(&str, &str)]) -> Result<XmlResponse, String> {
-        let describe_error = |error: reqwest::Error| {
-            tls::explain(&error).unwrap_or_else(|| {
-                let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
-                format!("{}{cause}", error.without_url())
-            })
-        };
-        let mut response = http_client::send(http.post(&self.url).form(form)).await.map_err(describe_error)?;
+    /// Sends a command to the device, or through it to the `target` firewall.
+    async fn command(&self, kind: &str, command: &str) -> Result<XmlResponse, String> {
+        let mut form = vec![("type", kind), ("cmd", command), ("key", &self.device.api_key)];
+        form.extend(self.device.target.as_deref().map(|target| ("target", target)));
+        self.request(&form).await
+    }
+
+    async fn request(&self, form: &[(&str, &str)]) -> Result<XmlResponse, String> {
+        let describe_error = |error: reqwest::Error| tls::format_causes(&error);
+        let request = self.http.post(self.device.url.clone()).form(form);
+        let mut response = http_client::send(request).await.map_err(describe_error)?;
         let status = response.status();
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
@@ -139,40 +166,17 @@ impl Panos {
             body.extend_from_slice(&chunk);
         }
         let xml = XmlResponse(String::from_utf8_lossy(&body).into_owned());
-        match (xml.attribute("status").as_deref(), xml.attribute("code").as_deref()) {
-            (Some("success"), _) => Ok(xml),
-            (_, Some(NOTHING_TO_COMMIT)) => Ok(XmlResponse(String::new())),
-            _ => {
-                let message = xml.element("line").or_else(|| xml.element("msg")).unwrap_or_default();
-                Err(format!("the device returned {status}: {message}"))
+        let code = xml.attribute("code");
+        let is_success_code = code.as_deref().is_none_or(|code| {
+            SUCCESS_CODES.contains(&code) || (code == NOTHING_TO_COMMIT && form.contains(&("type", "commit")))
+        });
+        match xml.attribute("status").as_deref() {
+            Some("success") if is_success_code => Ok(xml),
+            Some(_) => {
+                let code = code.map(|code| format!(" (code {code})")).unwrap_or_default();
+                Err(format!("the device rejected the request{code}: {}", xml.lines("msg")))
             }
+            None => Err(format!("the device returned {status} without an XML API response")),
         }
     }
-}
-
-/// An XML API response.
-struct XmlResponse(String);
-
-impl XmlResponse {
-    /// An attribute of `<response ..>`.
-    fn attribute(&self, name: &str) -> Option<String> {
-        let head = self.0.split_once("<response")?.1.split_once('>')?.0;
-        first_capture(&format!("\\b{name}\\s*=\\s*[\"']([^\"']*)[\"']"), head)
-    }
-
-    /// The text of the first element of this name that holds nothing but text.
-    fn element(&self, name: &str) -> Option<String> {
-        first_capture(&format!("<{name}>\\s*(?:<!\\[CDATA\\[)?([^<\\]\\s][^<\\]]*)"), &self.0)
-            .map(|text| text.trim().to_owned())
-    }
-}
-
-fn first_capture(pattern: &str, text: &str) -> Option<String> {
-    let captures = Regex::new(pattern).ok()?.captures(text)?;
-    let text = captures.get(1)?.as_str();
-    (!text.is_empty()).then(|| text.to_owned())
-}
-
-fn escape_xml(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
