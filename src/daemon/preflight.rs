@@ -116,7 +116,9 @@ pub(super) fn task_problems(task: &TaskSpec, settings: &Settings, env: &BTreeMap
     }
     if let Work::Terraform(work) = &task.work {
         reasons.extend(workspace::check(task, work, &settings.terraform).err().map(|error| error.to_string()));
-        reasons.extend(handler::for_task(&settings.terraform, work, env).err().map(|error| error.to_string()));
+        let mut env = env.clone();
+        env.extend(task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set);
+        reasons.extend(handler::for_task(&settings.terraform, work, &env).err().map(|error| error.to_string()));
     }
     reasons.iter().map(|reason| cannot_run(task, reason)).collect()
 }

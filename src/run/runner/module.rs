@@ -67,7 +67,9 @@ impl<'a> ModuleRun<'a> {
         }
         let agent_env =
             environment.agent_env.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
-        let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &agent_env.collect_map())
+        let mut handler_env = agent_env.collect_map();
+        handler_env.extend(secrets.env_vars.clone());
+        let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &handler_env)
             .map_err(AttemptError::failed)?;
         Ok(WorkingDir {
             run,
