@@ -8,6 +8,7 @@ use quorate::build_commit::{self, Commit};
 const COMMIT: Option<Commit> = build_commit::last_in_reflog(include_bytes!(env!("QUORATE_LOG_OF_HEAD")));
 
 fn main() -> ExitCode {
+    quorate_base::journal::report_panics();
     // Dispatch this first: the guardian must stay small and takes none of the CLI's options.
     if std::env::args_os().nth(1).is_some_and(|arg| arg == "guardian") {
         return quorate::guardian::main();

@@ -4,6 +4,7 @@ pub mod build_commit;
 pub mod clock;
 pub mod credential;
 pub mod http_client;
+pub mod journal;
 pub mod listener;
 pub mod plain_text;
 pub mod runtime;

@@ -3,5 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    quorate_base::journal::report_panics();
     quorate_guardian::main()
 }

@@ -11,6 +11,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::sync::OnceLock;
 
+use quorate_base::journal::{self, Priority};
 use quorate_cluster::collections::Collect as _;
 use quorate_guardian::core_dumps;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -78,7 +79,7 @@ pub(crate) fn load_hidden() {
     let read_result = io::stdin().lock().read_to_end(&mut bytes);
     let close_result = std::fs::File::open("/dev/null").and_then(|null| Ok(rustix::stdio::dup2_stdin(&null)?));
     if let Err(error) = read_result.and(close_result) {
-        eprintln!("failed to read the secret environment variables: {error}");
+        journal::print(Priority::Error, &format!("failed to read the secret environment variables: {error}\n"));
     }
     // Cannot be set yet, because this function runs first.
     let _set = HIDDEN_VARIABLES.set(parse(&bytes));

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::journal::Priority;
 use quorate_guardian::core_dumps;
 use quorate_proto::codec;
 use quorate_run::state::RunCredentials;
@@ -23,15 +24,18 @@ const UNRESPONSIVE_THRESHOLD: (u32, Duration) = (6, Duration::from_millis(50));
 pub fn main() -> ExitCode {
     // The settings contain the cluster's encryption keys.
     if let Err(error) = core_dumps::disable(None) {
-        print_stderr(format_args!("cannot disable core dumps: {error}"));
+        print_stderr(Priority::Warning, format_args!("cannot disable core dumps: {error}"));
     }
     let mut input = io::stdin().lock();
     let settings = match read_settings(&mut input) {
         Ok(settings) => settings,
         Err(error) => {
-            print_stderr(format_args!(
-                "{error} (this is an internal command: a guardian starts it for the runs of an agent that died)"
-            ));
+            print_stderr(
+                Priority::Error,
+                format_args!(
+                    "{error} (this is an internal command: a guardian starts it for the runs of an agent that died)"
+                ),
+            );
             return ExitCode::from(2);
         }
     };
@@ -53,7 +57,10 @@ fn serve(settings: RelaySettings) {
         None => quorate_api::serve_runs(settings.port, relay, credentials, CancellationToken::new()),
     };
     if let Err(error) = result {
-        print_stderr(format_args!("runs cannot save their Terraform state without their agent: {error}"));
+        print_stderr(
+            Priority::Error,
+            format_args!("runs cannot save their Terraform state without their agent: {error}"),
+        );
     }
 }
 

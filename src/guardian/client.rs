@@ -14,7 +14,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_base::runtime;
+use quorate_base::{journal, runtime};
 use quorate_cluster::Lease;
 use quorate_cluster::Now;
 use quorate_proto::Epoch;
@@ -308,9 +308,10 @@ impl Guardian {
         command.arg0("quorate").arg("guardian");
         command.args(core_dumps::limit_arg().map(|limit| [CORE_LIMIT.to_owned(), limit]).into_iter().flatten());
         command.args((containment == Containment::NoCgroups).then_some(NO_CGROUPS));
-        // The guardian needs no environment, because each run has its own.
+        // The guardian needs no other environment, because each run has its own.
         command
             .env_clear()
+            .envs(journal::variable())
             .stdin(Stdio::from(OwnedFd::from(guardian_socket)))
             .stdout(pipe.1.try_clone()?)
             .kill_on_drop(false);

@@ -19,6 +19,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use quorate_base::journal::Priority;
 use rustix::process::{Gid, Pid, Signal, Uid, getppid, getsid, set_parent_process_death_signal};
 use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
@@ -98,7 +99,7 @@ pub(super) fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
         Err(message) => message,
     };
     if report_fd.is_none_or(|report_fd| write_report(&report_fd, &message).is_err()) {
-        print_stderr(&message);
+        print_stderr(Priority::Error, &message);
     }
     ExitCode::from(EXEC_FAILED_CODE)
 }

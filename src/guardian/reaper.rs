@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use quorate_base::journal::{self, Priority};
 use quorate_base::runtime;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use tokio::sync::watch;
@@ -30,11 +31,14 @@ pub fn main() -> ExitCode {
     match reap() {
         Ok(0) => ExitCode::SUCCESS,
         Ok(killed) => {
-            print_stderr(&format!("the agent and its guardian died; run processes killed: {killed}"));
+            print_stderr(
+                Priority::Warning,
+                &format!("the agent and its guardian died; run processes killed: {killed}"),
+            );
             ExitCode::SUCCESS
         }
         Err(error) => {
-            print_stderr(&format!("failed to terminate the runs of a dead agent: {error}"));
+            print_stderr(Priority::Error, &format!("failed to terminate the runs of a dead agent: {error}"));
             ExitCode::from(2)
         }
     }
@@ -80,5 +84,6 @@ fn start(pipe: PipeReader, file: &File) -> io::Result<()> {
     // Use the running binary, even if it was replaced on disk.
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.arg0(&*NAME.to_string_lossy()).arg(COMMAND).env_clear().current_dir("/").process_group(0);
+    command.envs(journal::variable());
     command.stdin(pipe).stdout(file.try_clone()?).spawn().map(drop)
 }

@@ -25,6 +25,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::journal::Priority;
 use quorate_cluster::Now;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -76,13 +77,16 @@ pub fn main() -> ExitCode {
     let run_limit = option.as_deref().filter(|option| *option == CORE_LIMIT).and_then(|_| options.next());
     let run_limit = run_limit.and_then(|arg| core_dumps::parse(arg.to_str()?));
     if let Err(error) = core_dumps::disable(run_limit) {
-        print_stderr(&format!("failed to disable core dumps: {error}"));
+        print_stderr(Priority::Warning, &format!("failed to disable core dumps: {error}"));
     }
     let cgroups = option.into_iter().chain(options).all(|option| option != NO_CGROUPS);
     match Server::new(cgroups).and_then(|mut server| server.serve()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_stderr(&format!("{error} (this is an internal command that the agent starts automatically)"));
+            print_stderr(
+                Priority::Error,
+                &format!("{error} (this is an internal command that the agent starts automatically)"),
+            );
             ExitCode::from(2)
         }
     }
@@ -166,7 +170,10 @@ impl Server {
         }
         for file in self.notifications.success_files() {
             if let Err(error) = super::successes::create_marker(file) {
-                print_stderr(&format!("cannot create {}, so a finished run may be repeated: {error}", file.display()));
+                print_stderr(
+                    Priority::Warning,
+                    &format!("cannot create {}, so a finished run may be repeated: {error}", file.display()),
+                );
             }
         }
         self.print_summary();
@@ -179,7 +186,10 @@ impl Server {
         if stopped_runs > 0 || self.notifications.has_release() {
             let cause = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
             let notified = self.notifications.notified_count();
-            print_stderr(&format!("the agent {cause}; runs terminated: {stopped_runs}; agents notified: {notified}"));
+            print_stderr(
+                Priority::Warning,
+                &format!("the agent {cause}; runs terminated: {stopped_runs}; agents notified: {notified}"),
+            );
         }
     }
 

@@ -1,8 +1,8 @@
 //! Diagnostic output for the guardian, which has no logger.
 
-use std::io::{self, Write as _};
+use quorate_base::journal::{self, Priority};
 
 /// Writes to standard error. Errors are ignored.
-pub(super) fn print_stderr(text: &str) {
-    drop(writeln!(io::stderr(), "quorate guardian: {text}"));
+pub(super) fn print_stderr(priority: Priority, text: &str) {
+    journal::print(priority, &format!("quorate guardian: {text}\n"));
 }

@@ -1,13 +1,17 @@
 //! Sets up the log: one line per event on standard error. A separate thread writes it, so that a slow pipe never delays
 //! the gossip thread. Lines that the pipe does not accept are dropped and counted. Another thread can copy the log to
-//! syslog.
+//! syslog. If standard error is the systemd journal, each line starts with its priority.
 
 mod target;
 
+use std::io::{self, Write};
+
+use quorate_base::journal::{self, Priority};
 use quorate_base::plain_text;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::ChronoLocal;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -82,14 +86,14 @@ pub enum LogFormat {
 
 /// Starts logging. Hold the guards until exit, because dropping them flushes the last lines.
 pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
-    let (writer, guard) = non_blocking_writer("log", std::io::stderr());
+    let (writer, guard) = non_blocking_writer("log", io::stderr());
     let mut guards = vec![guard];
     let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
-    let base = fmt::layer().with_writer(writer).with_timer(timer);
+    let base = fmt::layer().with_writer(Stderr { queue: writer, priority: Priority::Info }).with_timer(timer);
     let stderr_layer = match settings.format {
         LogFormat::Json => base.json().flatten_event(true).map_event_format(target::PublicTargets).boxed(),
         LogFormat::Text => {
-            let use_color = std::io::IsTerminal::is_terminal(&std::io::stderr());
+            let use_color = io::IsTerminal::is_terminal(&io::stderr());
             base.fmt_fields(OneLine).with_target(false).with_ansi(use_color).boxed()
         }
     };
@@ -109,6 +113,35 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     guards
 }
 
+/// Queues whole events for standard error, with the priority that the systemd journal gives them.
+#[derive(Clone)]
+struct Stderr {
+    queue: NonBlocking,
+    priority: Priority,
+}
+
+impl MakeWriter<'_> for Stderr {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        self.clone()
+    }
+
+    fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Self {
+        Self { queue: self.queue.clone(), priority: (*event.level()).into() }
+    }
+}
+
+impl Write for Stderr {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.queue.write_all(&journal::with_priority(self.priority, event)).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.queue.flush()
+    }
+}
+
 /// Escapes newlines and other control characters in an event's message and fields, so that untrusted text cannot forge
 /// a log line or control a terminal.
 struct OneLine;
@@ -121,7 +154,7 @@ impl<'writer> FormatFields<'writer> for OneLine {
     }
 }
 
-fn non_blocking_writer(name: &str, writer: impl std::io::Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
+fn non_blocking_writer(name: &str, writer: impl Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES_MAX).thread_name(name).finish(writer)
 }
 

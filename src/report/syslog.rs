@@ -12,6 +12,7 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_base::journal::Priority;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::{Format, FormatFields, Full, Writer};
 use tracing_subscriber::fmt::time::{ChronoLocal, FormatTime};
@@ -73,13 +74,7 @@ where
 
 /// Facility and severity in one number (RFC 3164, section 4.1.1).
 fn priority(facility: u8, level: Level) -> u32 {
-    let severity = match level {
-        Level::ERROR => 3,
-        Level::WARN => 4,
-        Level::INFO => 6,
-        _ => 7,
-    };
-    u32::from(facility) * 8 + severity
+    u32::from(facility) * 8 + Priority::from(level) as u32
 }
 
 /// The connection to syslog. A message that cannot be delivered is lost; the next message connects again.

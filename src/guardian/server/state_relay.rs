@@ -7,7 +7,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 
-use crate::launch::LAUNCH;
+use quorate_base::journal::{self, Priority};
+
+use crate::launch::{LAUNCH, prefixed_name};
 use crate::message::StateRelay;
 use crate::stderr::print_stderr;
 
@@ -43,7 +45,10 @@ impl Relay {
         match start(relay, socket) {
             Ok(process) => self.process = Some(process),
             Err(error) => {
-                print_stderr(&format!("runs cannot save their Terraform state: failed to start the relay: {error}"));
+                print_stderr(
+                    Priority::Error,
+                    &format!("runs cannot save their Terraform state: failed to start the relay: {error}"),
+                );
             }
         }
     }
@@ -60,6 +65,7 @@ fn start(relay: &StateRelay, socket: Option<&OwnedFd>) -> io::Result<Child> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quorate").args(["guardian", LAUNCH, "--"]).arg(OsStr::from_bytes(&relay.program)).arg(SUBCOMMAND);
     command.env_clear().stdin(Stdio::piped()).stdout(output).process_group(0);
+    command.envs(journal::variable().map(|(name, value)| (prefixed_name(name.as_bytes()), value)));
     let mut process = command.spawn()?;
     if let Some(input) = &mut process.stdin {
         let length = u32::try_from(relay.input.len()).map_err(io::Error::other)?;

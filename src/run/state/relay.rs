@@ -6,9 +6,9 @@
 //! leader. That leader does not rerun these tasks until their runs have exited.
 
 use std::fmt;
-use std::io::Write as _;
 use std::net::SocketAddr;
 
+use quorate_base::journal::{self, Priority};
 use quorate_core::state::{
     CONTENT_MAX, StateCall, StateCredentials, StateRequest, StateResponse, StateResponseFuture, StateService,
 };
@@ -64,7 +64,10 @@ impl StateService for StateRelay {
         Box::pin(async move {
             let response = parts::call(&self.0, call, CONTENT_MAX).await;
             if matches!((&call.request, &response), (StateRequest::Put { .. }, StateResponse::Done)) {
-                print_stderr(format_args!("stored the state of task {:?} on behalf of {}", call.task, self.0.agent));
+                print_stderr(
+                    Priority::Info,
+                    format_args!("stored the state of task {:?} on behalf of {}", call.task, self.0.agent),
+                );
             }
             response
         })
@@ -89,6 +92,6 @@ impl StateService for SingleMessageService {
 }
 
 /// Writes a diagnostic message to standard error, because the relay has no logger.
-pub fn print_stderr(text: fmt::Arguments<'_>) {
-    drop(writeln!(std::io::stderr(), "quorate state-relay: {text}"));
+pub fn print_stderr(priority: Priority, text: fmt::Arguments<'_>) {
+    journal::print(priority, &format!("quorate state-relay: {text}\n"));
 }
