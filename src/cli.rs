@@ -56,6 +56,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
+use quorate_base::journal::Priority;
 use quorate_daemon::{env, exit};
 
 use self::exit::Exit;
@@ -142,9 +143,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return Exit::MissingArgument.into();
     }
     match program.legacy_usage(&raw_args, &args) {
-        Some(LegacyUsage::Deprecated(text)) => output::print_stderr(&text),
+        Some(LegacyUsage::Deprecated(text)) => output::print_startup(Priority::Warning, &text),
         Some(LegacyUsage::Rejected(text)) => {
-            output::print_stderr(&text);
+            output::print_startup(Priority::Error, &text);
             return Exit::InvalidFlags.into();
         }
         None => {}
@@ -258,7 +259,7 @@ fn report_parse_error(error: &clap::Error, group_name: Option<&str>, raw_args: &
                 )));
                 return Exit::InvalidFlags;
             }
-            output::print_stderr(&format!("==> Error: unsupported arguments in flags\n{text}"));
+            output::print_startup(Priority::Error, &format!("==> Error: unsupported arguments in flags\n{text}"));
             // A leading flag implies `start`, but `-status` or `-verison` was meant as another command.
             if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
                 && error.kind() == ErrorKind::UnknownArgument

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, IsTerminal, Write};
 
+use quorate_base::journal::{self, Priority};
 use quorate_base::plain_text;
 
 use super::color::clean_output;
@@ -52,7 +53,7 @@ impl Failure {
     }
 }
 
-fn format_error(text: &str) -> String {
+pub(super) fn format_error(text: &str) -> String {
     let mut formatted = String::from("==> Error: ");
     for (number, line) in text.lines().enumerate() {
         formatted.push_str(if number == 0 { "" } else { "    " });
@@ -105,6 +106,12 @@ pub(super) fn print_message(stdout_has_data: bool, text: &str) -> Result<(), Fai
 pub(super) fn print_stderr(text: &str) {
     let end = if text.ends_with('\n') { "" } else { "\n" };
     print_stderr_no_newline(&format!("{text}{end}"));
+}
+
+/// Like [`print_stderr`], for a message that an agent can print at startup. The systemd journal stores its priority.
+pub(super) fn print_startup(priority: Priority, text: &str) {
+    let end = if text.ends_with('\n') { "" } else { "\n" };
+    journal::print(priority, &clean_output(&format!("{text}{end}")));
 }
 
 /// Prints to standard error without adding a newline.

@@ -5,13 +5,14 @@ use std::process::ExitCode;
 
 use clap::{ArgAction, Args};
 use quorate_agent::settings::Mode;
+use quorate_base::journal::Priority;
 use quorate_cluster::collections::Collect as _;
 use quorate_config::REPORT_WIDTH;
 use quorate_daemon::LaunchError;
 
 use super::config_args::ConfigArgs;
 use super::exit::Exit;
-use super::output::{Failure, print_stderr};
+use super::output::{format_error, print_startup};
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -61,18 +62,18 @@ impl StartArgs {
 pub fn run(args: &StartArgs) -> ExitCode {
     for (flag, value) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
         if value.is_some() {
-            print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
+            print_startup(Priority::Warning, &format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
     let flags = quorate_daemon::Flags { auto_reload: args.auto_reload_config, paused: args.paused };
     let exit = match quorate_daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags) {
         Ok(exit) => exit,
         Err(LaunchError::Configuration(report)) => {
-            print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
+            print_startup(Priority::Error, &report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
             if args.config.files.is_empty() { Exit::MissingArgument } else { Exit::Config }
         }
         Err(LaunchError::Mode(reason)) => {
-            Failure::new(reason).print_stderr();
+            print_startup(Priority::Error, &format_error(&reason));
             Exit::Config
         }
     };

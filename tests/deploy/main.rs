@@ -3,6 +3,7 @@
 
 mod agent;
 mod files;
+mod journal;
 mod operations;
 mod promtool;
 mod sandbox;
