@@ -1,6 +1,7 @@
 """What the README expects its reader to have: a workstation with the package, and Consul on every machine."""
 
 import os
+import shlex
 from pathlib import Path
 
 from .harness import Api
@@ -11,10 +12,10 @@ CONSUL_AGENT = "consul agent -log-level=err -hcl=disable_update_check=true"
 
 
 def consul(path: str) -> str:
-    return Api("127.0.0.1:8500").expect("GET", f"/v1/{path}").body.decode()
+    return Api("127.0.0.1:8500", os.environ.get("CONSUL_HTTP_TOKEN", "")).expect("GET", f"/v1/{path}").body.decode()
 
 
-def set_up_workstation(work: Path, package: Path) -> None:
+def set_up_workstation(work: Path, package: Path, *consul_flags: str) -> None:
     os.chdir(work)
     for name in [name for name in os.environ if name.startswith(("QUORATE_", "CONSUL_", "CTS_"))]:
         del os.environ[name]
@@ -23,11 +24,12 @@ def set_up_workstation(work: Path, package: Path) -> None:
     Path("dist", package.name).symlink_to(package)
     run("dpkg-deb", "-x", package, "unpacked")
     Path("found/quorate").symlink_to(work / "unpacked/usr/bin/quorate")
-    start(work, *CONSUL_AGENT.split(), "-dev", "-node=workstation", f"-bind={WORKSTATION}")
+    start(work, *CONSUL_AGENT.split(), "-dev", "-node=workstation", f"-bind={WORKSTATION}", *consul_flags)
     wait_until("Consul has a leader", lambda: WORKSTATION in consul("status/leader"))
 
 
-def join_consul(host: Host) -> None:
+def join_consul(host: Host, *flags: str) -> None:
     node = host.name.removesuffix(".test")
-    host.start(f"{CONSUL_AGENT} -data-dir=/consul -node={node} -bind={host.address} -retry-join={WORKSTATION}")
+    own = f"-data-dir=/consul -node={node} -bind={host.address} -retry-join={WORKSTATION}"
+    host.start(f"{CONSUL_AGENT} {own} {shlex.join(flags)}")
     wait_until("its Consul agent has joined", lambda: node in consul("catalog/nodes"))

@@ -1,4 +1,4 @@
-"""The systems around the cluster: a device, a provider registry and a notification receiver."""
+"""The systems around the cluster: Consul's ACLs, a device, a provider registry and a notification receiver."""
 
 import hashlib
 import json
@@ -14,6 +14,40 @@ from pathlib import Path
 from ..hosts import WORKSTATION
 from ..isolated import REPO, attempt, run, start, wait_until
 from ..workstation import CONSUL_AGENT
+
+
+class ConsulAcls:
+    """The ACLs of the Consul that the tasks watch. At first, anonymous requests can do what the README needs."""
+
+    MANAGEMENT_TOKEN = str(uuid.uuid4())
+    # Without caching, a change takes effect on all Consul agents at once. The `agent` token is for their own nodes.
+    FLAG = (
+        '-hcl=acl { enabled = true, default_policy = "deny", token_ttl = "0s", policy_ttl = "0s", '
+        f'tokens {{ master = "{MANAGEMENT_TOKEN}", agent = "{MANAGEMENT_TOKEN}" }} }}'
+    )
+    ANONYMOUS = "00000000-0000-0000-0000-000000000002"
+    # The README's module uses a key as its device.
+    BALANCER_RULE = 'key_prefix "balancer/" { policy = "write" }'
+
+    def __init__(self) -> None:
+        os.environ["CONSUL_HTTP_TOKEN"] = self.MANAGEMENT_TOKEN
+        rules = f'service_prefix "" {{ policy = "read" }} node_prefix "" {{ policy = "read" }} {self.BALANCER_RULE}'
+        create = ["consul", "acl", "policy", "create", "-name=anonymous", f"-rules={rules}"]
+        wait_until("Consul's ACLs are ready", lambda: attempt(*create)[0])
+        run("consul", "acl", "token", "update", "-id", self.ANONYMOUS, "-policy-name=anonymous")
+
+    def deny_anonymous_reads(self) -> None:
+        run("consul", "acl", "policy", "update", "-name=anonymous", f"-rules={self.BALANCER_RULE}")
+
+    @staticmethod
+    def issue_token() -> str:
+        token = json.loads(run("consul", "acl", "token", "create", "-policy-name=quorate", "-format=json"))
+        return str(token["SecretID"])
+
+    @staticmethod
+    def revoke_token(secret: str) -> None:
+        token = json.loads(run("consul", "acl", "token", "read", "-self", f"-token={secret}", "-format=json"))
+        run("consul", "acl", "token", "delete", "-id", token["AccessorID"])
 
 
 class Device:
@@ -38,6 +72,9 @@ class Device:
 
     def revoke_token(self) -> None:
         run(*self.cli, "acl", "token", "delete", "-id", self.accessor)
+
+    def forget_pool(self) -> None:
+        run(*self.cli, "kv", "delete", "-recurse", "pool/")
 
     def pool(self) -> str:
         """The keys and values, with the indexes of their last writes."""
