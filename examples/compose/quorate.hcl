@@ -37,11 +37,10 @@ task {
   }
   buffer_period { min = "1s" }
 
-  # Keeps trying while HAProxy is down.
+  # A failed run is retried. The first retry comes early, because the agents may start before HAProxy.
   policy {
-    retry_later      = true
     retry_later_base = "5s"
-    retry_later_cap  = "30s"
+    retry_later_cap  = "5m"
   }
 }
 
@@ -50,6 +49,7 @@ task {
   name    = "members"
   command = ["sh", "-c", "cat > /quorate/members.json"]
   condition "members" {}
+  policy { retry_later_cap = "5m" }
 }
 
 # Every ten seconds.

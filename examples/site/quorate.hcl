@@ -35,6 +35,11 @@ task {
   condition "services" {
     names = ["web"]
   }
+
+  # After a long device outage, the next retry is at most five minutes away.
+  policy {
+    retry_later_cap = "5m"
+  }
 }
 
 task {
@@ -48,6 +53,10 @@ task {
 
   condition "services" {
     names = ["web"]
+  }
+
+  policy {
+    retry_later_cap = "5m"
   }
 }
 
@@ -63,5 +72,9 @@ task {
 
   module_input "outputs" {
     tasks = ["balancer"]
+  }
+
+  policy {
+    retry_later_cap = "5m"
   }
 }
