@@ -151,9 +151,16 @@ class Site:
         for name, text in {"haproxy.cfg": HAPROXY, "apply": apply, "module/main.tf": MODULE, "applies": ""}.items():
             (work / name).write_text(text)
         (work / "apply").chmod(0o755)
-        start(work, "haproxy", "-f", f"{work}/haproxy.cfg")
+        self.haproxy = start(work, "haproxy", "-f", f"{work}/haproxy.cfg")
         start(work, "consul", "agent", "-dev", f"-client={HUB}", "-log-level=warn", "-hcl=disable_update_check=true")
         poll("Consul starts", lambda: self.register("web-1") and self.register("web-2"))
+
+    def restart_device(self) -> None:
+        """HAProxy forgets the servers that were added at run time."""
+        self.haproxy.kill()
+        self.haproxy.wait()
+        self.haproxy = start(self.work, "haproxy", "-f", f"{self.work}/haproxy.cfg")
+        poll("HAProxy is back without servers", lambda: not self.is_device_right())
 
     def task(self, kind: str, grace: str | None) -> Block:
         """The settings of a `module` or `command` task that updates HAProxy."""
