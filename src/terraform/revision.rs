@@ -49,7 +49,7 @@ pub use self::code_in_place::{CHECK_FILE, GuardScope, LinkedCodeSnapshot};
 pub use self::data_sources::{installed_modules_query_server, stored_modules_query_server};
 pub use self::files::{PackError, PackageDigests, list_archive};
 pub use self::install::{InstallError, Installation, TerraformCli};
-pub use self::lock::unlock_outdated;
+pub use self::lock::{LockFile, unlock_outdated};
 pub use self::placement::{ModuleLayout, MovedModule};
 pub use self::providers::{ProviderStore, Providers, remove_all};
 pub use self::scan::installed_modules_trigger_actions;

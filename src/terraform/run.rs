@@ -8,12 +8,14 @@
 //! apply it. A run with an approved plan applies that file. If Terraform rejects the plan because the state has
 //! changed, nothing is applied, and the run continues as a reviewed run.
 //!
-//! The normal steps are `init`, `workspace new`, `workspace select`, `validate`, `apply`. There are two exceptions:
+//! The normal steps are `init`, `workspace new`, `workspace select`, `validate`, `apply`. There are three exceptions:
 //!
 //! - `init` fails if the selected workspace no longer has a state (lost state, a new backend). The workspace is then
 //!   created, and `init` is retried once.
 //! - If `apply` reports that `init` is needed, nothing has changed, and the run restarts with `init`. (A failing
 //!   provisioner that prints `terraform init` looks the same and gets one more attempt.)
+//! - The first `init` in a directory reads the default workspace, so it misses a provider that only the task's state
+//!   needs. The run then restarts with `init` too, once.
 //!
 //! The `pg` backend has a single lock for creating workspaces. Every step that locks a state acquires it briefly, and
 //! fails if another task holds it. Such a step has no effect and is retried after [`Action::Wait`].
@@ -143,6 +145,8 @@ pub struct Run {
 struct Setup {
     /// Whether this run includes `init`.
     runs_init: bool,
+    /// Whether the run restarted with `init`, which it does only once.
+    has_restarted: bool,
     /// The `init` error that triggered creation of the missing workspace, which is attempted only once.
     init_error: Option<String>,
     /// Whether the backend supports workspaces.
@@ -178,7 +182,13 @@ impl Run {
             binary,
             task: task.to_owned(),
             stage: Stage::Step(first_step),
-            setup: Setup { runs_init: init_needed, init_error: None, has_workspaces: true, pushes_state: false },
+            setup: Setup {
+                runs_init: init_needed,
+                has_restarted: false,
+                init_error: None,
+                has_workspaces: true,
+                pushes_state: false,
+            },
             results: StepResults::default(),
             lock_retries: LockRetries::default(),
             purpose: RunPurpose::Apply,
@@ -447,9 +457,9 @@ impl Run {
             }
             StepKind::Apply | StepKind::ApplyPlan if ok => Stage::Finished(Ok(())),
             StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::SavePlan
-                if has_exit_code && !self.setup.runs_init && output.needs_init() =>
+                if has_exit_code && !self.setup.has_restarted && needs_init(output.stderr, self.setup.runs_init) =>
             {
-                self.setup.runs_init = true;
+                (self.setup.has_restarted, self.setup.pushes_state) = (true, false);
                 Stage::Step(StepKind::Init)
             }
             StepKind::ApplyPlan
@@ -508,9 +518,10 @@ impl Run {
     }
 }
 
-/// Whether this Terraform error reports that the directory must be initialized.
-pub fn needs_init(stderr: &str) -> bool {
-    StepOutput { stdout: "", stderr }.needs_init()
+/// Whether `init` may fix this Terraform error. `has_run_init` is whether the run has already initialized the directory.
+pub fn needs_init(stderr: &str, has_run_init: bool) -> bool {
+    let output = StepOutput { stdout: "", stderr };
+    if has_run_init { output.is_provider_missing() } else { output.needs_init() }
 }
 
 /// Truncates long output to its tail, starting at a line boundary if possible.

@@ -51,9 +51,8 @@ impl ManualRunner<'_> {
         let (args, redacted_command) = (command.args().collect::<Vec<_>>(), command.redacted_command_line());
         let mut result = workspace.command(&args, &redacted_command, None).await?;
         let init_just_ran = self.migration.init_needed || !workspace.is_initialized;
-        if !init_just_ran
-            && result.0.exit != Exit::Code(0)
-            && quorate_terraform::run::needs_init(&result.0.redacted_output())
+        if result.0.exit != Exit::Code(0)
+            && quorate_terraform::run::needs_init(&result.0.redacted_output(), init_just_ran)
         {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
             result = workspace.command(&args, &redacted_command, None).await?;

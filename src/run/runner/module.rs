@@ -85,6 +85,7 @@ impl<'a> ModuleRun<'a> {
             has_lost_apply: false.into(),
             effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
+            initial_lock_file: std::sync::OnceLock::new(),
         })
     }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_base::runtime;
 use quorate_core::plan::filter::PlanFilter;
@@ -14,7 +14,7 @@ use quorate_core::task::RunKind;
 use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
-use quorate_terraform::revision::{LinkedCodeSnapshot, ProviderStore, Providers, TerraformCli};
+use quorate_terraform::revision::{LinkedCodeSnapshot, LockFile, ProviderStore, Providers, TerraformCli};
 use quorate_terraform::{SelectedBackend, StepKind, initialized, last_backend};
 use tracing::debug;
 
@@ -50,6 +50,8 @@ pub(super) struct WorkingDir<'a> {
     /// What the latest apply process reported.
     pub(super) effects: Mutex<ApplyEffects>,
     pub(super) record: StateRecord,
+    /// The lock file before the run's first `init`.
+    pub(super) initial_lock_file: OnceLock<Arc<LockFile>>,
 }
 
 impl WorkingDir<'_> {
@@ -124,6 +126,14 @@ impl WorkingDir<'_> {
         env: &[(String, String)],
         output: &mut Vec<u8>,
     ) -> Result<ProcessResult, AttemptError> {
+        if step.kind == StepKind::Init && self.initial_lock_file.get().is_none() {
+            let dir = self.run.dir().to_owned();
+            let lock_file = blocking(move || LockFile::read(&dir)).await.unwrap_or_default();
+            self.initial_lock_file.get_or_init(|| lock_file.into());
+        }
+        if step.kind == StepKind::Validate {
+            Box::pin(self.install_state_providers(env)).await?;
+        }
         if step.kind == StepKind::Validate && self.run.start.inputs.exports_outputs {
             super::outputs::export(self).await?;
         }
@@ -146,6 +156,24 @@ impl WorkingDir<'_> {
             Box::pin(lock.explain(&mut result)).await;
         }
         Ok(result)
+    }
+
+    /// Repeats `init` with the task's state, if an earlier `init` unpinned a provider. That one may have read another
+    /// workspace, and a provider that the module has dropped must still destroy its resources in the pinned version.
+    async fn install_state_providers(&self, env: &[(String, String)]) -> Result<(), AttemptError> {
+        let Some(lock_file) = self.initial_lock_file.get().cloned() else { return Ok(()) };
+        let dir = self.run.dir().to_owned();
+        if !blocking(move || lock_file.restore_removed(&dir)).await? {
+            return Ok(());
+        }
+        self.run.chown_directory().await?;
+        let init = quorate_terraform::steps::step(&self.binary, &self.run.start.task, StepKind::Init);
+        let result = self.step_with_provider_repair(init, env, &mut Vec::new()).await?;
+        if result.exit == Exit::Code(0) {
+            Ok(())
+        } else {
+            Err(AttemptError::Failed(result.with_tail(&format!("error tf-init for '{}'", self.run.start.task))))
+        }
     }
 
     /// Runs a step, and retries an `init` that failed because of an outdated provider version.

@@ -90,3 +90,27 @@ pub fn unlock_outdated(dir: &Path, init_output: &str) -> io::Result<Vec<String>>
     }
     Ok(outdated)
 }
+
+/// The contents of a task directory's lock file at one point in time.
+#[derive(Debug, Default)]
+pub struct LockFile(String);
+
+impl LockFile {
+    /// Reads the lock file in `dir`.
+    pub fn read(dir: &Path) -> io::Result<Self> {
+        read(&Directory::open_existing(dir)?).map(Self)
+    }
+
+    /// Adds the providers that `init` has since removed from the lock file in `dir`. Returns whether there were any.
+    pub fn restore_removed(&self, dir: &Path) -> io::Result<bool> {
+        let directory = Directory::open_existing(dir)?;
+        let text = read(&directory)?;
+        let locked = versions(&text);
+        let removed_lines = lines(&self.0).filter(|(provider, _)| provider.is_some_and(|it| !locked.contains_key(it)));
+        let removed: String = removed_lines.map(|(_, line)| line).collect();
+        if removed.is_empty() {
+            return Ok(false);
+        }
+        directory.replace(FILE, format!("{text}\n{removed}").as_bytes()).map(|_| true).map_err(io::Error::other)
+    }
+}

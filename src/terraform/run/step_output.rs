@@ -62,5 +62,12 @@ impl StepOutput<'_> {
     pub(super) fn needs_init(&self) -> bool {
         let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
         ["terraform init", "tofu init", "Required plugins are not installed"].iter().any(|it| message.contains(it))
+            || self.is_provider_missing()
+    }
+
+    /// Whether the state needs a provider that `init` did not install, because it read another workspace's state.
+    pub(super) fn is_provider_missing(&self) -> bool {
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        ["This state requires provider", "to obtain schema: unavailable provider"].iter().any(|it| message.contains(it))
     }
 }

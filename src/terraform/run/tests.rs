@@ -249,6 +249,28 @@ fn an_apply_that_requires_init_is_retried_once_after_init() {
 }
 
 #[test]
+fn a_provider_that_only_the_state_needs_is_installed_by_one_more_init() {
+    for error in [
+        "Error: Missing required provider\n\nThis state requires provider a/b, but that\nprovider isn't available.",
+        "failed to instantiate provider\n\"a/b\" to obtain schema: unavailable\nprovider \"a/b\"..",
+    ] {
+        let mut run = run(true).without_workspaces().with_previous_state().plan_only();
+        pass(&mut run, StepKind::Init);
+        pass(&mut run, StepKind::StatePush);
+        assert_eq!(run.next(), Action::StatePushed(None));
+        for is_first in [true, false] {
+            step(&mut run, StepKind::Validate, Exit::Code(0), VALID, "");
+            assert_eq!(run.next(), Action::MarkInitialized);
+            step(&mut run, StepKind::Plan, Exit::Code(1), "", error);
+            if is_first {
+                pass(&mut run, StepKind::Init);
+            }
+        }
+        failed(&mut run, "error tf-plan for 'edge'");
+    }
+}
+
+#[test]
 fn a_module_without_services_is_reported_in_plain_words() {
     let response = r#"{"valid": false, "diagnostics": [{"severity": "error", "summary": "Unsupported argument",
         "detail": "An argument named \"services\" is not expected here."}]}"#;
