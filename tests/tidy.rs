@@ -68,6 +68,7 @@ const CORE: &[(&str, &[&str])] = &[
             "rollout",
             "registry",
             "rules",
+            "state",
             "task",
             "workspace",
         ],

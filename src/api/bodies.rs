@@ -469,6 +469,12 @@ pub struct ClusterTaskBody {
     /// leaves none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_listener_warning: Option<String>,
+    /// A warning that Consul has a Terraform state with the task's name, which the task did not import.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unimported_state_warning: Option<String>,
+    /// The Consul permission that was missing when the task's first run searched for an existing Terraform state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_state_permission: Option<String>,
     /// Warnings about the task's targets whose `check` fails on every agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub target_warnings: Vec<String>,

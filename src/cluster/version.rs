@@ -105,6 +105,8 @@ pub enum Feature {
     Repeats,
     /// A member tells the leader which resources a successful apply left in the state.
     AppliedResources,
+    /// The record of a task name says that its Terraform state is empty, and lists no imported states.
+    EmptyStates,
 }
 
 impl Feature {
@@ -139,7 +141,7 @@ impl Feature {
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
             Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
-            Self::Repeats | Self::AppliedResources => 10,
+            Self::Repeats | Self::AppliedResources | Self::EmptyStates => 10,
         }
     }
 
@@ -168,6 +170,7 @@ impl Feature {
             Self::LateSuccess => "recording the success of a run whose agent is lost",
             Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::StateLocations => "storing Terraform state locations",
+            Self::EmptyStates => "recording that a Terraform state is empty",
             Self::FullRevisions => "deploying or rolling back a task",
             Self::RecoveryMarker => "marking the end of a recovery",
             Self::AbandonedRequests => "canceling a forwarded inspection",

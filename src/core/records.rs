@@ -114,6 +114,9 @@ pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
 /// The location of the Terraform state for a task name. Outlives the task.
 pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
+/// When an operator accepted that Consul denies the search for Terraform states, in Unix seconds. Older agents ignore it,
+/// so it is written at every cluster version.
+pub const DENIED_SEARCH_DISMISSED: Record<i64> = Record::json("denied-search-dismissed", 7);
 /// Information about a restore for subsequent leaders. Older agents ignore it, so it is written at every cluster
 /// version.
 pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
@@ -209,6 +212,7 @@ const CURRENT: &[Register] = &[
     HOLDS.register,
     BASELINE.register,
     WORKSPACE.register,
+    DENIED_SEARCH_DISMISSED.register,
     RESTORE_POINT.register,
     PROGRESS.register,
     DRAINED.register,

@@ -1,14 +1,20 @@
-//! Tracks where a task's Terraform state is stored, and where a run must look for it.
+//! Tracks where the one Terraform state of a task name is stored (docs/protocol.md, W1).
 //!
-//! Each agent has its own backend configuration. The cluster records the [`Location`] that the last run used, and every
-//! run records its own before planning. A run with a different location can therefore detect that it must migrate the
-//! state first. [`search`] makes that decision. [`usage`] tracks which processes may have locked the state, and which
-//! task owns its address.
+//! A name's record says where its state is, or that it is empty, and outlives the task. A run uses that state or is
+//! held. Only a name without a record searches elsewhere. The record names a place, not its contents: at the recorded
+//! address, a run uses what it finds. A current version in the cluster's storage takes precedence over the place,
+//! because it is written first.
+//!
+//! Each agent has its own backend configuration, so every run records its [`Location`] before planning. [`search`]
+//! decides what a run with another one does. [`usage`] tracks which processes may have locked the state, and which task
+//! owns its address.
 //!
 //! `coordinator::workspaces` persists the record, and `run::runner::state::migration` reads and copies states.
 
 pub mod actions;
 pub mod search;
+#[cfg(test)]
+mod tests;
 pub mod usage;
 
 use std::collections::BTreeMap;
@@ -20,6 +26,7 @@ use self::actions::PendingActions;
 use self::usage::StateUsage;
 use crate::extensible::{UnknownFields, is_default};
 use crate::state::StateVersion;
+use crate::state::file::StateOutline;
 
 /// Maximum number of addresses, and of imported states, retained per record.
 const RETAINED_MAX: usize = 16;
@@ -60,6 +67,9 @@ pub struct BackendAccess {
 }
 
 impl BackendAccess {
+    /// The cluster's state storage.
+    pub const CLUSTER: Self = Self { location: Location::Cluster, address: String::new(), url: None };
+
     /// Whether this points to the cluster's state storage. A configured `backend "http" {}` looks identical in a task
     /// directory and in stored locations, but has a URL.
     fn is_cluster(&self) -> bool {
@@ -71,6 +81,37 @@ impl fmt::Display for BackendAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.url.is_some() { f.write_str("backend \"http\"") } else { self.location.fmt(f) }
     }
+}
+
+/// Why a task that started without a state may have one elsewhere.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SearchWarnings {
+    /// The Consul key of a state with the task's name that was not imported.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unimported_key: Option<String>,
+    /// The Consul permission that the search was missing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub missing_permission: Option<String>,
+}
+
+impl SearchWarnings {
+    /// Describes the state that was not imported, if there is one.
+    pub fn unimported_message(&self, task: &str) -> Option<String> {
+        Some(format!(
+            "Consul has a Terraform state with this task's name at {}, as CTS leaves it. The task does not use it, \
+             because it may be another team's. If it belongs to this task, {}",
+            self.unimported_key.as_ref()?,
+            adoption_advice(task)
+        ))
+    }
+}
+
+/// Tells an operator how to make a task use a state that its runs pass over.
+pub fn adoption_advice(task: &str) -> String {
+    format!(
+        "save it with `terraform state pull`, and replace the task's state with `quorate state push -force {task} FILE`"
+    )
 }
 
 /// The cluster's record of the Terraform state for a task name. Like the state, it outlives the task.
@@ -91,9 +132,18 @@ pub struct Workspace {
     /// The version number that the last successful apply left, if the cluster stores the state.
     #[serde(default, skip_serializing_if = "is_default")]
     pub applied_version: Option<u64>,
-    /// States left by CTS or an earlier release that were already imported, so that none is imported twice.
+    /// Whether an operator deleted, moved or gave up the state, and no run has used the name since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_empty: bool,
+    /// Whether another place may have an old copy of the state. `None` if no search has established that.
+    #[serde(default, skip_serializing_if = "is_default")]
+    has_old_copies: Option<bool>,
+    /// The states that were imported. Agents below cluster version 10 need them to import none twice.
     #[serde(default, skip_serializing_if = "is_default")]
     imported: Vec<StateVersion>,
+    /// What the first run's search could not rule out.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub warnings: SearchWarnings,
     /// Whether the task created resources before the cluster recorded locations.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "is_unlocated")]
@@ -135,15 +185,47 @@ impl Workspace {
     }
 
     fn has_other_url(&self, access: &BackendAccess) -> bool {
-        self.url.is_some() && self.url != access.url
+        // The oldest records have no URL, even for a configured `http` backend.
+        (self.url.is_some() || self.has_old_copies.is_some()) && self.url != access.url
     }
 
-    /// Whether a run may proceed with the state it found. `found` is `None` if there was no state.
-    fn accepts(&self, found: Option<&StateVersion>) -> bool {
-        match &self.version {
-            _ if self.is_destroyed && found.is_none() => true,
-            Some(recorded) => found.is_some_and(|found| found.is_same_or_newer(recorded)),
-            None => found.is_some() || !self.is_location_unknown,
+    /// Whether an operator left the name without a state. Older agents clear only the location, and never the flag.
+    fn is_empty(&self) -> bool {
+        if self.location.is_none() {
+            self.is_empty || !self.imported.is_empty()
+        } else {
+            self.is_empty && self.version.is_none()
+        }
+    }
+
+    /// Whether an old copy of the state is known to exist, or a search for one was refused.
+    pub fn may_have_old_copies(&self) -> bool {
+        self.has_old_copies == Some(true) || !self.imported.is_empty()
+    }
+
+    /// Whether a state that is not at the recorded address may be a superseded copy.
+    fn is_old_copy(&self, state: &StateOutline) -> bool {
+        state.has_resources
+            && match state.version.as_ref().zip(self.version.as_ref()) {
+                Some((found, recorded)) if found.lineage == recorded.lineage => {
+                    found.serial < recorded.serial || found.serial == recorded.serial && self.is_destroyed
+                }
+                _ => self.may_have_old_copies(),
+            }
+    }
+
+    /// Whether a state is the recorded version or a later one. Any state is, if no version is recorded.
+    fn is_continued_by(&self, state: &StateOutline) -> bool {
+        self.version
+            .as_ref()
+            .is_none_or(|recorded| state.version.as_ref().is_some_and(|it| it.is_same_or_newer(recorded)))
+    }
+
+    /// Whether a run may proceed with what it found away from the recorded address. `found` is `None` without a state.
+    pub fn accepts(&self, found: Option<&StateOutline>) -> bool {
+        match found {
+            Some(state) => !self.is_old_copy(state) && (self.is_destroyed || self.is_continued_by(state)),
+            None => self.is_destroyed || self.version.is_none() && !self.is_location_unknown,
         }
     }
 
@@ -158,13 +240,31 @@ impl Workspace {
 
     /// Records that a run is about to use this backend. If the backend is new, copies in all others may become stale.
     pub fn record_used(&mut self, access: &BackendAccess) {
-        self.is_destroyed = false;
+        (self.is_destroyed, self.is_empty) = (false, false);
+        self.set_place(access);
+    }
+
+    fn set_place(&mut self, access: &BackendAccess) {
         if !self.is_located_at(access) {
-            self.clear_location();
+            if self.location.is_some() {
+                self.has_old_copies = Some(true);
+                // The search must not be repeated if the state returns to the cluster.
+                self.warnings = SearchWarnings::default();
+            }
+            self.clear_place();
             self.location = Some(access.location.clone());
             self.addresses = vec![access.address.clone()];
         }
         self.url.clone_from(&access.url);
+    }
+
+    fn clear_place(&mut self) {
+        self.location = None;
+        self.addresses.clear();
+        self.url = None;
+        self.version = None;
+        self.applied_version = None;
+        self.is_location_unknown = false;
     }
 
     /// Records that the task's resources were destroyed.
@@ -193,29 +293,71 @@ impl Workspace {
         }
     }
 
-    /// Sets the backend's state version, or `None` if it is unknown.
-    pub fn set_version(&mut self, version: Option<StateVersion>) {
-        self.version = version;
+    /// Records that a run is about to copy the state. Whether or not it succeeds, one of the two places keeps a copy.
+    pub fn record_copy(&mut self) {
+        self.has_old_copies = Some(true);
     }
 
-    /// Clears the location, because the state was deleted or an operator accepts whatever the next run finds.
-    pub fn clear_location(&mut self) {
-        self.location = None;
-        self.addresses.clear();
-        self.url = None;
+    /// Records that an operator is about to push a state, which the place where it came from keeps too.
+    pub fn record_push(&mut self) {
+        self.record_copy();
+        self.warnings = SearchWarnings::default();
+    }
+
+    /// Records that the cluster's current version is about to be deleted or moved to another name. Until then, that
+    /// version may be all that supersedes the recorded place.
+    pub fn record_removal(&mut self) {
+        self.set_place(&BackendAccess::CLUSTER);
+        self.warnings = SearchWarnings::default();
+    }
+
+    /// Records that the cluster has no version of the state anymore. Resets the record if nothing is left to supersede,
+    /// so that short-lived tasks do not accumulate.
+    pub fn record_deleted(&mut self) {
+        if self.location.is_none() {
+            self.is_location_unknown = false;
+        } else if self.is_in_backend() {
+            // The deleted versions are from before the state left the cluster.
+        } else if self.has_old_copies == Some(false) && self.imported.is_empty() {
+            *self = Self::default();
+        } else {
+            self.has_old_copies = Some(true);
+            self.set_empty();
+        }
+    }
+
+    /// Records that a run moved the state to another name in its backend. `successor` is that name's record.
+    pub fn record_moved(&mut self, successor: &Self) {
+        if self.location != successor.location {
+            self.has_old_copies = Some(true);
+            self.clear_place();
+            self.location.clone_from(&successor.location);
+            self.addresses.clone_from(&successor.addresses);
+        }
+        self.set_empty();
+    }
+
+    /// Records that an operator gave up the recorded state. The next run records its backend, whatever that contains.
+    pub fn record_dismissed(&mut self) {
+        self.has_old_copies = Some(true);
+        self.clear_place();
+        self.set_empty();
+    }
+
+    fn set_empty(&mut self) {
+        self.is_empty = true;
         self.version = None;
         self.applied_version = None;
-        self.is_location_unknown = false;
+        self.warnings = SearchWarnings::default();
     }
 
-    /// Whether this state, left by CTS or an earlier release, was already imported.
-    fn has_imported(&self, version: &StateVersion) -> bool {
-        self.imported.contains(version)
-    }
-
-    /// Records that a run imported a state left by CTS or an earlier release.
-    fn record_imported(&mut self, version: StateVersion) {
-        push_recent(&mut self.imported, version);
+    /// Replaces the list of imported states with what it implies, once no agent needs it.
+    pub fn retire_imported(&mut self) {
+        if !self.imported.is_empty() {
+            self.is_empty = self.is_empty();
+            self.has_old_copies = Some(true);
+            self.imported.clear();
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use quorate_core::records::plans::PlanView;
 use quorate_core::registry::{self, DefinitionDiff};
 use quorate_core::task::report::{RunProgress, TaskReport};
 use quorate_core::task::{RunId, TaskList, TaskName};
+use quorate_core::workspace::SearchWarnings;
 use quorate_proto::MemberId;
 
 /// The tasks as the leader sees them (empty on a follower).
@@ -36,6 +37,8 @@ pub struct TasksSnapshot {
     pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
+    /// Why tasks that started without a Terraform state may have one elsewhere.
+    pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
     /// The revision of each task that has one.
     pub revisions: registry::TasksByName,
     /// Members that execute runs, sorted by ID; empty if only the leader executes runs.

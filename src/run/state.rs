@@ -24,7 +24,7 @@ use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
 use quorate_core::hold::HoldChange;
 use quorate_core::records::{RUN, Values, applied};
-use quorate_core::state::holds::{HoldCause, HoldChanges};
+use quorate_core::state::holds::{HoldCause, HoldChanges, Replacement};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
     ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
@@ -55,7 +55,7 @@ pub type HoldChangeResult = Result<Option<String>, ChangeError>;
 pub type ChangeHolds = Box<dyn Fn(TaskName, Vec<HoldChange>) -> BoxFuture<'static, HoldChangeResult> + Send + Sync>;
 
 /// Notifies the coordinator that an operator is replacing a task's state.
-pub type ReplaceState = Box<dyn Fn(TaskName) -> BoxFuture<'static, Result<(), ChangeError>> + Send + Sync>;
+pub type ReplaceState = Box<dyn Fn(TaskName, Replacement) -> BoxFuture<'static, Result<(), ChangeError>> + Send + Sync>;
 
 /// The operations that Terraform state storage needs on the replicated key-value entries (registers).
 pub trait Registers: std::fmt::Debug + Send + Sync {
@@ -85,8 +85,8 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn change_holds(&self, _task: &str, _changes: Vec<HoldChange>) -> BoxFuture<'_, HoldChangeResult> {
         Box::pin(async { Ok(None) })
     }
-    /// Marks a task's pending plan, if any, as outdated by a state change. Without a coordinator, there are no plans.
-    fn invalidate_plan(&self, _task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
+    /// Updates a task's record and outdates its pending plan. Without a coordinator, there are neither.
+    fn announce_replacement(&self, _task: &str, _replacement: Replacement) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async { Ok(()) })
     }
 }
@@ -99,7 +99,7 @@ pub struct LocalRegisters<F> {
     pub leadership: F,
     /// See [`Registers::change_holds`].
     pub on_hold_change: ChangeHolds,
-    /// See [`Registers::invalidate_plan`].
+    /// See [`Registers::announce_replacement`].
     pub on_state_replaced: ReplaceState,
     /// The cluster view, which provides the cluster version.
     pub views: watch::Receiver<Arc<View>>,
@@ -144,8 +144,8 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
         (self.on_hold_change)(task.into(), changes)
     }
 
-    fn invalidate_plan(&self, task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
-        (self.on_state_replaced)(task.into())
+    fn announce_replacement(&self, task: &str, replacement: Replacement) -> BoxFuture<'_, Result<(), ChangeError>> {
+        (self.on_state_replaced)(task.into(), replacement)
     }
 }
 
@@ -258,8 +258,8 @@ impl<R: Registers> StateHandler<R> {
             let limit = if self.registers.require_multipart().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
             holds = cause.changes(&task, &old_index, &new_index, limit as u64);
             // Do this before the write, so that a leader failure in between only costs an extra plan.
-            if cause.replaces_state(&old_index, &new_index) {
-                self.registers.invalidate_plan(&task).await.map_err(change_error_response)?;
+            if let Some(replacement) = cause.replacement(&old_index, &new_index) {
+                self.registers.announce_replacement(&task, replacement).await.map_err(change_error_response)?;
             }
         }
         if !holds.placed.is_empty() || cause == HoldCause::RunExited && response == StateResponse::Done {

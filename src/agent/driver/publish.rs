@@ -96,6 +96,7 @@ impl Publisher {
                 config_differences,
                 pause,
                 plans,
+                search_warnings,
                 revisions,
                 executors,
             } = Snapshot::clone(snapshot);
@@ -113,6 +114,7 @@ impl Publisher {
                 deleted,
                 pause,
                 plans,
+                search_warnings,
                 revisions,
                 executors,
             }

@@ -125,9 +125,9 @@ fn holds_callback(requests: mpsc::Sender<Message>) -> ChangeHolds {
     Box::new(move |task, changes| Box::pin(request(requests.clone(), Request::ChangeHolds { task, changes })))
 }
 
-/// Returns the callback that reports a replaced state to the coordinator, so that it can update its plans.
+/// Returns the callback that reports a replaced state to the coordinator, so that it can update its records.
 fn replace_state_callback(requests: mpsc::Sender<Message>) -> ReplaceState {
-    Box::new(move |task| Box::pin(request(requests.clone(), Request::ReplaceState { task })))
+    Box::new(move |task, replacement| Box::pin(request(requests.clone(), Request::ReplaceState { task, replacement })))
 }
 
 /// Sends a coordinator request. An agent whose loop has exited is treated as not being the leader.

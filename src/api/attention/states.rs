@@ -1,11 +1,12 @@
-//! Problems with the Terraform states stored in the cluster.
+//! Problems with Terraform states.
 
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::hold::Reason;
+use quorate_core::hold::{Reason, dismiss_command};
 use quorate_core::state::{StateSummary, UnsavedStateSummary};
 
+use super::format_names;
 use crate::bodies::{ClusterTasksBody, ProblemBody, Subject};
 
 pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
@@ -25,6 +26,33 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
         );
         let problem = ProblemBody::warning("unused-state", Subject::state(name), text);
         problems.push(problem.with_command(format!("quorate state move {name} TASK")));
+    }
+    problems
+}
+
+/// Reports the tasks that started without a state although one may exist in Consul.
+pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
+    let mut problems = Vec::new();
+    for task in &tasks.tasks {
+        problems.extend(task.unimported_state_warning.iter().map(|warning| {
+            let text = format!("{}: {warning}. Otherwise, dismiss this warning", task.name);
+            ProblemBody::warning("unimported-state", Subject::state(&task.name), text)
+                .with_command(dismiss_command(&task.name))
+        }));
+    }
+    let denied = tasks.tasks.iter().filter_map(|it| Some((it.name.as_str(), it.missing_state_permission.as_deref()?)));
+    let (names, permissions): (Vec<&str>, Vec<&str>) = denied.unzip();
+    if let Some(first) = names.first() {
+        let text = format!(
+            "the Consul token is missing {}, so these tasks started without any Terraform state that CTS or a single \
+             agent left there: {}. Upload such a state with `quorate state push -force TASK FILE`. If there is none, \
+             dismiss this warning, which also covers later tasks",
+            format_names(&Vec::from_iter(permissions.into_iter().collect_set())),
+            format_names(&names)
+        );
+        problems.push(
+            ProblemBody::warning("state-search-denied", Subject::cluster(), text).with_command(dismiss_command(first)),
+        );
     }
     problems
 }

@@ -115,7 +115,8 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
             [].into()
         },
         unlisted_runs: tasks.unlisted_runs.clone(),
-        // These two are read only for the tasks above.
+        // These three are read only for the tasks above.
+        search_warnings: tasks.search_warnings.clone(),
         progress: tasks.progress.clone(),
         revisions: tasks.revisions.clone(),
         pause: tasks.pause.clone(),

@@ -77,6 +77,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
     let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
     let directory = stored_task.and_then(|task| task.record.directory.clone());
+    let search_warnings = tasks.search_warnings.get(&task.name);
     ClusterTaskBody {
         name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
@@ -90,6 +91,8 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         stale_sources: task.stale_sites.iter().map(Into::into).collect(),
         key_conflicts: task.conflicts.iter().map(ToString::to_string).collect(),
         killed_listener_warning: quorate_core::attempt::killed_listener_warning(&task.killed_listeners),
+        unimported_state_warning: search_warnings.and_then(|it| it.unimported_message(&task.name)),
+        missing_state_permission: search_warnings.and_then(|it| it.missing_permission.clone()),
         target_warnings: Vec::new(),
         definition_warnings: Vec::new(),
         source: task.source.clone(),

@@ -84,7 +84,7 @@ async fn check_exists(context: &LeaderContext<'_>, service: &dyn StateService, t
         StateResponse::Shown(state) => state.versions.is_empty() && state.errored.is_empty() && state.lock.is_none(),
         other => matches!(other, StateResponse::Nothing | StateResponse::Unavailable(_)),
     };
-    let holds_request = coordinator::Request::ChangeHolds { task: task.clone(), changes: Vec::new() };
+    let holds_request = coordinator::Request::ShowHold { task: task.clone() };
     if !is_empty || context.handle.request::<Option<String>>(holds_request).await?.is_some() {
         return Ok(());
     }

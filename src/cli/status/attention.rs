@@ -102,7 +102,7 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
         "source-failing" | "source-waiting" | "source-warning" => (Section::Notes, "Source"),
         "stale-source" => (Section::Notes, "Stale"),
         "state-not-saved" => (Section::Notes, "State"),
-        "states" | "unused-state" => (Section::Notes, "States"),
+        "states" | "unused-state" | "unimported-state" | "state-search-denied" => (Section::Notes, "States"),
         "stopped" => (Section::Notes, "Stopped"),
         "tasks" => (Section::Notes, "Tasks"),
         "time-zones" => (Section::Notes, "Time"),

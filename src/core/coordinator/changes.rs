@@ -11,7 +11,7 @@ use super::{ChangeError, ChangeResponse, Plan, Request, RunMode, definitions, de
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
-use crate::hold::HoldChange;
+use crate::hold::{Hold, HoldChange};
 use crate::registry::Source;
 use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName};
@@ -42,7 +42,8 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
         }
         Request::Manual { caller, task, run } => manual::begin(task, run, caller, cx),
-        Request::ReplaceState { task } => {
+        Request::ReplaceState { task, replacement } => {
+            super::workspaces::record_replacement(&task, replacement, cx.state);
             super::plans::record_state_replaced(&task, cx.state);
             super::applied::record_state_replaced(&task, cx.state);
             Ok(Changed(ChangeResponse::Done))
@@ -77,6 +78,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
                 }
             }
             Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().hold_message(&task))))
+        }
+        Request::ShowHold { task } => {
+            cx.state.check_decodable(&task)?;
+            Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().task_holds(&task).first().map(Hold::summary))))
         }
         Request::AcceptHidden { caller, task } => cx.accept_hidden(&task, &caller).map(done),
         Request::ShowOutputs { task } => {

@@ -23,7 +23,7 @@ use crate::records::history::PersistedHistory;
 use crate::records::plans::{self, PlanBasis, PlanView};
 use crate::records::{self, Rename, TerraformRuns, Undecodable, Values};
 use crate::task::{SavedHistory, TaskName};
-use crate::workspace::Workspace;
+use crate::workspace::{SearchWarnings, Workspace};
 
 /// State that exists only while this agent is the leader. Loaded from the registers during failover.
 #[derive(Debug, Default)]
@@ -33,6 +33,10 @@ pub(super) struct LeaderState {
     pub(super) plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Where each task's Terraform state is stored, including for removed tasks.
     pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
+    /// The warnings in `workspaces` that no operator has dismissed.
+    pub(super) search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    /// See [`records::DENIED_SEARCH_DISMISSED`].
+    pub(super) is_denied_search_dismissed: bool,
     pub(super) definitions: Definitions,
     pub(super) revisions: Revisions,
     pub(super) callers: Callers,
@@ -82,7 +86,8 @@ impl LeaderState {
         written_histories: BTreeMap<TaskName, PersistedHistory>,
         mut undecodable: Undecodable,
     ) -> Self {
-        let mut leader_state = Self::default();
+        let is_denied_search_dismissed = records::DENIED_SEARCH_DISMISSED.get(values, "").is_some();
+        let mut leader_state = Self { is_denied_search_dismissed, ..Self::default() };
         records::APPROVAL.decode_all(values, &mut undecodable);
         leader_state.plans.extend(plans::all(values).into_iter().map(|(task, plan)| (task, plan.into())));
         leader_state

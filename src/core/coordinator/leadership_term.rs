@@ -155,6 +155,7 @@ impl LeadershipState {
             Request::Cancel { .. }
                 | Request::ShowInputs { .. }
                 | Request::ShowOutputs { .. }
+                | Request::ShowHold { .. }
                 | Request::ChangeHolds { .. }
                 | Request::ReplaceState { .. }
         );

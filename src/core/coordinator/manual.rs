@@ -91,6 +91,7 @@ impl ManualRequest {
     /// Records a successful run's effect on the Terraform state, and deletes the task if the caller requested it.
     fn handle_success(&self, task: &TaskName, is_outdated: bool, cx: &mut Context<'_>) -> Result<(), ChangeError> {
         if let ManualRun::MoveState { from } = &self.run {
+            super::workspaces::record_moved(from, task, cx.state);
             renames::record_state_deleted(from, Some(task), cx);
         }
         let ManualRun::Destroy { deletes_task, .. } = &self.run else { return Ok(()) };

@@ -28,6 +28,7 @@ use crate::rollout::device::InstanceList;
 use crate::rollout::wait::{InstanceLocation, InstanceName, WaitError, WaitPoll, WaitStatus};
 use crate::rollout::{Outputs, RolloutBlocks};
 use crate::rules::Rules;
+use crate::state::holds::Replacement;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
 use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, SeenNames, StartAttempt, TaskError, TaskName};
@@ -117,7 +118,9 @@ pub enum Request {
     /// Run Terraform manually for a task. The response waits for the run to finish.
     Manual { caller: Caller, task: TaskName, run: ManualRun },
     /// Report that an operator is about to replace or delete a task's Terraform state. The task need not exist.
-    ReplaceState { task: TaskName },
+    ReplaceState { task: TaskName, replacement: Replacement },
+    /// Describe one of the holds and warnings for this name, if it has any. The task need not exist.
+    ShowHold { task: TaskName },
     /// Report that a task's Terraform state was deleted, or moved to the task `to`.
     StateRemoved { task: TaskName, to: Option<TaskName> },
     /// Cancel a task's run. The response does not wait for the run to exit.
@@ -198,7 +201,7 @@ pub enum ChangeResponse {
     PlanDecided(PlanView, Option<u64>),
     /// The response to [`Request::PlanRevision`] and [`Request::SubmitRevision`].
     Deployment(Deployment),
-    /// Why the task is held after [`Request::ChangeHolds`], if it is.
+    /// Why the task is held after [`Request::ChangeHolds`], if it is. Also the response to [`Request::ShowHold`].
     Held(Option<String>),
     /// The pause that [`Request::Pause`] started or [`Request::Resume`] lifted.
     Pause(Option<Arc<Pause>>),

@@ -229,7 +229,7 @@ pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskN
             state.change_holds(successor, &HoldChange::Place(hold));
         }
     }
-    super::workspaces::dismiss_holds(previous, state);
+    state.change_holds(previous, &HoldChange::Dismiss);
     for (task, mut rename) in state.term.renames() {
         let old_predecessors = rename.predecessors.clone();
         // A state that is moved to an unused name, such as a typo, may still belong to the renamed task.

@@ -8,6 +8,7 @@ use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::registry::{DefinitionDiff, TasksByName};
 use crate::task::{ExecutorView, RunId, TaskList, TaskName, TaskReport};
+use crate::workspace::SearchWarnings;
 
 /// The state of all tasks as of a decision whose writes are all committed.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +27,8 @@ pub struct Snapshot {
     pub pause: Option<Arc<Pause>>,
     /// Plans that are awaiting a decision, or are decided but not yet applied, keyed by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
+    /// Why tasks that started without a Terraform state may have one elsewhere.
+    pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
     /// The revisions of each task.
     pub revisions: TasksByName,
     /// Members that execute runs, sorted by ID. Empty if only the leader executes runs.

@@ -200,6 +200,7 @@ impl State {
             deleted: self.registry.deleted_task_names(),
             pause: self.term.pause.current().cloned(),
             plans: self.term.plans.clone(),
+            search_warnings: self.term.search_warnings.clone(),
             revisions: self.registry.stored_tasks().clone(),
             executors: self.tasks.view().executors(),
         })
@@ -284,7 +285,7 @@ impl State {
 
     // Holds.
 
-    /// Updates and persists a task's holds. To dismiss them, call `workspaces::dismiss_holds`.
+    /// Updates and persists a task's holds. An operator's dismissal goes through `workspaces::dismiss_holds`.
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &HoldChange) {
         let mut change = change.clone();
         if let HoldChange::Place(hold) = &mut change

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::recorder::DeferredAction;
 use super::state::State;
-use super::{Output, applied};
+use super::{Output, applied, workspaces};
 use crate::hold::Hold;
 use crate::journal::Journal;
 use crate::records::{self, Owner};
@@ -40,6 +40,7 @@ pub(super) fn purge(task: &TaskName, state: &mut State) {
     state
         .recorder
         .write((is_undecodable && !state.term.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)));
+    workspaces::drop_if_blank(task, state);
     state.recorder.write(records::delete_owned(Owner::Task, task));
     delete_logs(task, state);
 }

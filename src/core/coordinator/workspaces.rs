@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
+use tracing::warn;
 
 use super::Mode;
 use super::state::State;
@@ -14,11 +15,12 @@ use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::records::{self, WORKSPACE};
 use crate::rules::Rule;
+use crate::state::holds::Replacement;
 use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger};
-use crate::workspace::Workspace;
 use crate::workspace::actions::PendingActions;
 use crate::workspace::usage::Claim;
+use crate::workspace::{SearchWarnings, Workspace, adoption_advice};
 
 /// Loads the stored locations and releases the holds for missing state. This leader may use a different backend, so its
 /// runs search again.
@@ -27,6 +29,9 @@ pub(super) fn recover(
     holds: &mut BTreeMap<TaskName, Vec<Hold>>,
     state: &mut State,
 ) {
+    for (task, workspace) in &stored {
+        publish_warnings(task, workspace.warnings.clone(), state);
+    }
     state.term.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect_map();
     holds.retain(|task, holds| {
         if HoldChange::Release(Reason::StateNotFound).apply(holds, 0) {
@@ -75,6 +80,10 @@ pub(super) fn store_from_run(
         return Err(owner.clone());
     }
     reported.actions.keep_dismissals(&stored.actions);
+    if stored.location().is_some() && stored.warnings == SearchWarnings::default() {
+        // An operator may have dismissed them during the run.
+        reported.warnings = SearchWarnings::default();
+    }
     stored.usage.clone_from(&reported.usage);
     let is_read_only = matches!(kind, RunKind::Inspect | RunKind::DriftCheck | RunKind::Prepare);
     if is_read_only || stored == reported {
@@ -94,7 +103,11 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
 }
 
 /// Stores a task's workspace record, and reports any state lock that blocked its last run as an obstacle.
-fn store(task: &TaskName, workspace: Workspace, state: &mut State) {
+fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
+    if state.view.version.allows(Feature::EmptyStates) {
+        workspace.retire_imported();
+    }
+    publish_warnings(task, workspace.warnings.clone(), state);
     match &workspace.usage.blocked_by {
         Some(lock) => {
             state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(&lock.command, &lock.text));
@@ -106,6 +119,37 @@ fn store(task: &TaskName, workspace: Workspace, state: &mut State) {
         state.recorder.write([WORKSPACE.put(task, &workspace)]);
         state.term.workspaces.insert(task.clone(), Arc::new(workspace));
     } else {
+        state.recorder.write([WORKSPACE.delete(task)]);
+        state.term.workspaces.remove(task);
+    }
+}
+
+/// Updates the search warnings that the task status shows.
+fn publish_warnings(task: &TaskName, mut warnings: SearchWarnings, state: &mut State) {
+    warnings.missing_permission.take_if(|_| state.term.is_denied_search_dismissed);
+    let warnings = Some(warnings).filter(|it| *it != SearchWarnings::default());
+    if state.term.search_warnings.get(task) != warnings.as_ref() {
+        let published = Arc::make_mut(&mut state.term.search_warnings);
+        match warnings {
+            Some(warnings) => published.insert(task.clone(), warnings),
+            None => published.remove(task),
+        };
+        state.is_snapshot_stale = true;
+    }
+}
+
+/// Changes the record of a task name, if the cluster stores such records.
+fn update(task: &TaskName, state: &mut State, change: impl FnOnce(&mut Workspace)) {
+    if stores_state_locations(state) && !state.term.is_undecodable(task) {
+        let mut workspace = workspace_record(task, state);
+        change(&mut workspace);
+        store(task, workspace, state);
+    }
+}
+
+/// Deletes the record of a removed task if it has nothing to say.
+pub(super) fn drop_if_blank(task: &TaskName, state: &mut State) {
+    if state.term.workspaces.get(task).is_some_and(|it| **it == Workspace::default()) {
         state.recorder.write([WORKSPACE.delete(task)]);
         state.term.workspaces.remove(task);
     }
@@ -125,12 +169,27 @@ pub(super) fn record_lost_apply(task: &TaskName, run: RunId, agent: &MemberId, s
     state.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
 }
 
-/// Dismisses a task's holds. Dismissing `state-not-found` also clears the state location, unless the task was held for
-/// using another task's URL and so has not lost its own state.
+/// Dismisses a task's holds and warnings. Dismissing `state-not-found` also gives up the recorded state, unless the task
+/// was held for using another task's URL and so has not lost its own state.
 pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
+    let record = workspace_record(task, state);
+    if record.warnings != SearchWarnings::default() {
+        update(task, state, |workspace| workspace.warnings = SearchWarnings::default());
+    }
+    if record.warnings.missing_permission.is_some() && !state.term.is_denied_search_dismissed {
+        state.term.is_denied_search_dismissed = true;
+        state.recorder.write([records::DENIED_SEARCH_DISMISSED.put("", &state.time.wall.timestamp())]);
+        for (task, warnings) in state.term.search_warnings.clone().iter() {
+            publish_warnings(task, warnings.clone(), state);
+        }
+    }
     let is_state_missing = state.tasks.view().task_holds(task).iter().any(|hold| hold.reason == Reason::StateNotFound);
-    if is_state_missing && workspace_record(task, state).usage.claim != Some(Claim::Refused) {
-        clear_location(task, state);
+    if is_state_missing && record.usage.claim != Some(Claim::Refused) {
+        if let Some(location) = record.location().filter(|_| record.version().is_some()) {
+            let advice = adoption_advice(task);
+            warn!(task = task.as_str(), "the state in {location} is no longer used. To use it after all, {advice}");
+        }
+        update(task, state, Workspace::record_dismissed);
     }
     state.change_holds(task, &HoldChange::Dismiss);
 }
@@ -144,33 +203,27 @@ pub(super) fn take_actions(task: &TaskName, state: &mut State) -> Option<Pending
     Some(actions)
 }
 
-/// Clears a task's state location, so that its next run proceeds with whatever the backend contains.
-fn clear_location(task: &TaskName, state: &mut State) {
-    if !stores_state_locations(state) || state.term.is_undecodable(task) {
-        return;
+/// Records that an operator is about to replace a task's state in the cluster.
+pub(super) fn record_replacement(task: &TaskName, replacement: Replacement, state: &mut State) {
+    match replacement {
+        Replacement::Push => update(task, state, Workspace::record_push),
+        Replacement::Removal => update(task, state, Workspace::record_removal),
+        Replacement::Restore => {}
     }
-    let mut workspace = state.term.workspaces.remove(task).map(Arc::unwrap_or_clone).unwrap_or_default();
-    workspace.clear_location();
-    store(task, workspace, state);
 }
 
-/// Clears the location of a deleted or moved state. The destination task `successor` inherits the expected state
-/// version and the pending actions.
+/// Records that a run of `successor` moved the state of `previous` within its backend.
+pub(super) fn record_moved(previous: &TaskName, successor: &TaskName, state: &mut State) {
+    let successor = workspace_record(successor, state);
+    update(previous, state, |workspace| workspace.record_moved(&successor));
+}
+
+/// Records that a state was deleted, or moved to the task `successor`, which inherits the pending actions.
 pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskName>, state: &mut State) {
-    let version = state.term.workspaces.get(previous).and_then(|workspace| workspace.version().cloned());
-    clear_location(previous, state);
     if let Some((actions, successor)) = take_actions(previous, state).zip(successor) {
-        let mut workspace = workspace_record(successor, state);
-        workspace.actions.inherit(&actions, previous, successor);
-        store(successor, workspace, state);
+        update(successor, state, |workspace| workspace.actions.inherit(&actions, previous, successor));
     }
-    if let Some((successor, workspace)) =
-        successor.and_then(|successor| Some((successor, state.term.workspaces.get(successor)?)))
-    {
-        let mut workspace = Workspace::clone(workspace);
-        workspace.set_version(version);
-        store(successor, workspace, state);
-    }
+    update(previous, state, Workspace::record_deleted);
 }
 
 /// Records that a task's resources were destroyed. This record outlives the task's events.

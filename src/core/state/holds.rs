@@ -31,6 +31,17 @@ pub enum HoldCause {
     Other,
 }
 
+/// How an operator replaces the current version of a state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Replacement {
+    /// With a state from elsewhere.
+    Push,
+    /// With one of its earlier versions.
+    Restore,
+    /// With nothing.
+    Removal,
+}
+
 /// Hold changes, ordered so that a leader failure between two writes can prolong a hold but never cut it short.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HoldChanges {
@@ -54,9 +65,15 @@ impl HoldCause {
         }
     }
 
-    /// Whether an operator's request replaces or deletes the current state, given the index `before` and `after` it.
-    pub fn replaces_state(&self, before: &StateIndex, after: &StateIndex) -> bool {
-        matches!(self, Self::Push | Self::Discard) && before.current != after.current
+    /// Returns how an operator's request replaces the current state, given the index `before` and `after` it.
+    pub fn replacement(&self, before: &StateIndex, after: &StateIndex) -> Option<Replacement> {
+        match self {
+            _ if before.current == after.current => None,
+            Self::Push => Some(Replacement::Push),
+            Self::Discard if after.current.is_some() => Some(Replacement::Restore),
+            Self::Discard => Some(Replacement::Removal),
+            _ => None,
+        }
     }
 
     /// Returns the hold changes for a successful request that changed the index from `before` to `after`. `limit` is

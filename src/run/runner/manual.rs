@@ -29,7 +29,9 @@ impl ManualRunner<'_> {
             ManualRun::Terraform(command) => self.command(command).await,
             ManualRun::MoveState { from: source_task } => {
                 self.prepare(Migration { init_needed: true, ..self.migration }).await?;
-                StateMove { workspace: self.steps.workspace, source_task }.run().await
+                StateMove { workspace: self.steps.workspace, access: self.steps.migrator.backend_access(), source_task }
+                    .run()
+                    .await
             }
             ManualRun::PlanDestroy => {
                 self.plan().await.map(|(steps, plan)| (Outcome::Success, self.describe(&steps, &plan)))

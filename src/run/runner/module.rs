@@ -1,6 +1,8 @@
 //! Runs a Terraform module: writes the workspace, locates the state, runs the steps, and ensures that the state is
 //! saved.
 
+use std::sync::OnceLock;
+
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::OneOffResult;
@@ -19,6 +21,7 @@ use super::review::PlanReview;
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state::access::StateAccess;
+use super::state::location::StateLocation;
 use super::state::migration::StateMigration;
 use super::state::record::StateRecord;
 use super::state::unsaved::StateGuard;
@@ -85,7 +88,8 @@ impl<'a> ModuleRun<'a> {
             has_lost_apply: false.into(),
             effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
-            initial_lock_file: std::sync::OnceLock::new(),
+            state_warning: OnceLock::new(),
+            initial_lock_file: OnceLock::new(),
         })
     }
 
@@ -174,6 +178,7 @@ impl<'a> ModuleRun<'a> {
         let migration = Box::pin(steps.migrator.find_state()).await?;
         if let Some(manual_run) = &start.manual {
             let (outcome, result) = Box::pin(ManualRunner { steps, migration }.run(manual_run)).await?;
+            Box::pin(StateLocation(steps.migrator).record_version()).await;
             return Ok((outcome, Some(OneOffResult::Manual(result))));
         }
         let actions = ActionTracker(steps.workspace);
@@ -191,6 +196,10 @@ impl<'a> ModuleRun<'a> {
         }
         if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {
             first_run::record_applied(steps.workspace).await;
+        }
+        // A first apply may have created resources before it failed.
+        if matches!(outcome, Err(AttemptError::Failed(_))) && steps.workspace.record.current().version().is_none() {
+            Box::pin(StateLocation(steps.migrator).record_version()).await;
         }
         outcome.map_err(|error| actions.explain(error))
     }

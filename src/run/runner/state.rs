@@ -1,6 +1,8 @@
 //! A run's Terraform state: finding it, migrating it to its backend, locking it and saving it.
 
 pub(super) mod access;
+mod cts_key;
+mod findings;
 pub(super) mod location;
 pub(super) mod lock;
 pub(super) mod migration;

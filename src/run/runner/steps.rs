@@ -104,7 +104,7 @@ impl Steps<'_> {
         }
         if kind.applies() && pending_approval.is_none() {
             workspace.call_handlers().await?;
-            Box::pin(location.record_version()).await;
+            Box::pin(location.record_applied()).await;
             if run.start.inputs.exports_outputs {
                 Box::pin(super::outputs::report(workspace)).await?;
             }
@@ -120,9 +120,11 @@ impl Steps<'_> {
             }
             (None, None) => Outcome::Success,
         };
-        let plan = steps.plan().map(|plan| match actions.warning() {
-            Some(warning) => Plan { changes_present: true, text: format!("{}\n\n{warning}", plan.text) },
-            None => Plan { changes_present: plan.has_changes, text: plan.text.clone() },
+        let action_warning = actions.warning();
+        let plan = steps.plan().map(|plan| {
+            let paragraphs = [Some(&plan.text), workspace.state_warning.get(), action_warning.as_ref()];
+            let text = paragraphs.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("\n\n");
+            Plan { changes_present: plan.has_changes || action_warning.is_some(), text }
         });
         Ok((outcome, plan.map(OneOffResult::Plan)))
     }
@@ -145,7 +147,11 @@ impl Steps<'_> {
                         debug!(task = task.as_str(), %error, "the next run will initialize again");
                     }
                 }
-                Action::StatePushed(rejection) => self.migrator.finish_push(migration, rejection).await?,
+                Action::StatePushed(rejection) => {
+                    // The record comes first, because the next step removes what points to the source.
+                    Box::pin(StateLocation(self.migrator).record(migration)).await?;
+                    self.migrator.finish_push(migration, rejection).await?;
+                }
                 Action::Wait(delay) => {
                     debug!(task = task.as_str(), "waiting for another task to create its workspace");
                     run.sleep(delay).await?;

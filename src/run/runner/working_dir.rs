@@ -50,6 +50,8 @@ pub(super) struct WorkingDir<'a> {
     /// What the latest apply process reported.
     pub(super) effects: Mutex<ApplyEffects>,
     pub(super) record: StateRecord,
+    /// A warning for the plan about a state that the run does not use.
+    pub(super) state_warning: OnceLock<String>,
     /// The lock file before the run's first `init`.
     pub(super) initial_lock_file: OnceLock<Arc<LockFile>>,
 }

@@ -45,7 +45,10 @@ fn access_to<'a>(inputs: &'a SearchInputs<'_>, place: SearchLocation) -> &'a Bac
         SearchLocation::RunBackend => &inputs.run_backend,
         SearchLocation::Recorded => inputs.recorded.as_ref().unwrap(),
         SearchLocation::Directory => &inputs.last_init.as_ref().unwrap().access,
-        SearchLocation::Cluster | SearchLocation::Consul | SearchLocation::LegacyConsulPath => {
+        SearchLocation::Cluster
+        | SearchLocation::Consul
+        | SearchLocation::LegacyConsulPath
+        | SearchLocation::ConsulKey => {
             panic!("{place:?} was not offered")
         }
     }

@@ -8,6 +8,7 @@ use quorate_core::definition::spec::ReviewSettings;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::PLAN;
 use quorate_core::records::plans::{self, PlanRecord};
+use quorate_core::state::holds::Replacement;
 use quorate_core::task::{Outcome, RunId, RunKind, StartAttempt, Trigger};
 
 use super::checks::{CheckFailure, consul_value};
@@ -86,7 +87,7 @@ impl World {
             world.stats.add("states replaced", result.is_ok().into());
             world.reviews.replaced.extend(result.is_ok().then_some(plan));
         };
-        let request = Request::ReplaceState { task: REVIEWED.into() };
+        let request = Request::ReplaceState { task: REVIEWED.into(), replacement: Replacement::Push };
         self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 

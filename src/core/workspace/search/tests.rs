@@ -33,7 +33,12 @@ fn state_is_copied_only_if_it_exists_and_does_not_conflict() {
         (
             LocationContents::Empty,
             LocationContents::Unreadable,
-            Fail(SearchFailure::Unreadable(SearchLocation::Recorded)),
+            Fail(SearchFailure::RecordedStateUnreadable(SearchLocation::Recorded)),
+        ),
+        (
+            LocationContents::Empty,
+            LocationContents::Denied,
+            Fail(SearchFailure::RecordedStateUnreadable(SearchLocation::Recorded)),
         ),
         (LocationContents::Unreadable, state("one", 5), Fail(SearchFailure::Unreadable(SearchLocation::RunBackend))),
     ] {
@@ -80,7 +85,7 @@ fn resources_from_before_the_upgrade_need_a_state() {
         Hold(SearchHoldReason::Missing)
     );
     assert_eq!(next(&places(&record, &own, None), &[(SearchLocation::RunBackend, state("any", 1))]), Use);
-    record.clear_location();
+    record.record_dismissed();
     assert_eq!(next(&places(&record, &own, None), &[]), Use);
 }
 
@@ -109,7 +114,83 @@ fn a_left_over_state_is_copied_once() {
             decide(&places, &BTreeMap::from([(place, state("one", 1))]))
         };
         let (decision, record) = search(&Workspace::default());
-        assert_eq!((decision, search(&record).0), (Copy(place), UseAfterReset));
+        assert_eq!((decision, search(&record).0), (Copy(place), Use));
+    }
+}
+
+#[test]
+fn the_records_of_earlier_releases_keep_their_meaning() {
+    let found = [(SearchLocation::Consul, state("two", 1)), (SearchLocation::ConsulKey, state("two", 1))];
+    let imported = json!([{"lineage": "one", "serial": 1}]);
+    for (stored, expected) in [
+        (json!({}), Copy(SearchLocation::Consul)),
+        (json!({"is_destroyed": true}), Copy(SearchLocation::Consul)),
+        (json!({"imported": imported}), Use),
+        (json!({"location": "cluster", "addresses": [""]}), Use),
+    ] {
+        let mut record: Workspace = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(next(&with_consul_block(&record), &found), expected, "{stored}");
+        record.retire_imported();
+        assert_eq!(next(&with_consul_block(&record), &found), expected, "{stored}");
+        assert!(record.imported.is_empty());
+    }
+}
+
+#[test]
+fn an_import_is_listed_for_older_agents() {
+    let found = BTreeMap::from([(SearchLocation::Consul, state("one", 1))]);
+    let (_, record) = decide(&with_consul_block(&Workspace::default()), &found);
+    assert_eq!(serde_json::to_value(record).unwrap()["imported"], json!([{"lineage": "one", "serial": 1}]));
+}
+
+#[test]
+fn a_record_is_dropped_with_its_state_only_after_a_search_that_saw_everything() {
+    use LocationContents::{Denied, Empty, Unreadable};
+    use SearchLocation::{Consul, ConsulKey};
+    for (has_block, key, expected, is_dropped) in [
+        (true, Empty, None, true),
+        (true, Denied, Some(Finding::Denied(ConsulKey)), false),
+        (false, Empty, None, true),
+        (false, state("one", 1), Some(Finding::Unimported), false),
+        (false, Denied, None, false),
+        (false, Unreadable, None, false),
+    ] {
+        let none = Workspace::default();
+        let mut inputs = with_consul_block(&none);
+        inputs.legacy_locations.retain(|it| has_block || *it != Consul);
+        let mut found = BTreeMap::from([(ConsulKey, key)]);
+        found.extend(has_block.then_some((Consul, Empty)));
+        let (decision, mut record) = decide(&inputs, &found);
+        assert_eq!((decision, findings(&inputs, &found)), (UseAfterReset, Vec::from_iter(expected)), "{found:?}");
+        record.record_used(&BackendAccess::CLUSTER);
+        record.record_removal();
+        record.record_deleted();
+        assert_eq!(record == none, is_dropped, "{found:?}");
+    }
+}
+
+#[test]
+fn a_denied_search_is_repeated_until_the_task_has_its_own_state() {
+    let mut record = Workspace::default();
+    record.record_used(&BackendAccess::CLUSTER);
+    record.warnings.missing_permission = Some("key:read".to_owned());
+    let found = [(SearchLocation::Consul, state("one", 1)), (SearchLocation::ConsulKey, state("one", 1))];
+    let inputs = SearchInputs { is_initialized: true, ..with_consul_block(&record) };
+    assert_eq!(next(&inputs, &found), Copy(SearchLocation::Consul));
+    assert_eq!(next(&SearchInputs { cluster: ClusterStorage::Current, ..inputs }, &found), Use);
+}
+
+#[test]
+fn an_empty_name_uses_what_its_own_address_has() {
+    let (own, other) = (consul("a", "own"), consul("a", "other"));
+    let found = [(SearchLocation::RunBackend, state("two", 1)), (SearchLocation::Recorded, LocationContents::Empty)];
+    for has_moved in [false, true] {
+        let mut record = if has_moved { used(&other) } else { Workspace::default() };
+        record.record_used(&own);
+        record.record_destroyed();
+        assert_eq!(next(&places(&record, &own, None), &[]), Use);
+        let elsewhere = SearchInputs { recorded: Some(own.clone()), ..places(&record, &other, None) };
+        assert_eq!(next(&elsewhere, &found), if has_moved { Hold(SearchHoldReason::OldCopy) } else { Use });
     }
 }
 
@@ -161,6 +242,11 @@ fn places<'a>(record: &'a Workspace, own: &BackendAccess, last: Option<&BackendA
     }
 }
 
+fn with_consul_block(record: &Workspace) -> SearchInputs<'_> {
+    let legacy_locations = vec![SearchLocation::Consul, SearchLocation::ConsulKey];
+    SearchInputs { legacy_locations, ..places(record, &BackendAccess::CLUSTER, None) }
+}
+
 fn consul(address: &str, path: &str) -> BackendAccess {
     let key = BTreeMap::from([("path".to_owned(), path.to_owned())]);
     BackendAccess {
@@ -186,6 +272,6 @@ fn state(lineage: &str, serial: u64) -> LocationContents {
 fn used(access: &BackendAccess) -> Workspace {
     let mut record = Workspace::default();
     record.record_used(access);
-    record.set_version(Some(version("one", 5)));
+    record.record_written(access, version("one", 5));
     record
 }

@@ -91,7 +91,9 @@ impl StateMigration<'_> {
                 SearchLocation::RunBackend | SearchLocation::Directory | SearchLocation::Recorded => {
                     "the state in the backend of the last run"
                 }
-                SearchLocation::Consul => "the state that CTS or a single agent left in Consul",
+                SearchLocation::Consul | SearchLocation::ConsulKey => {
+                    "the state that CTS or a single agent left in Consul"
+                }
                 SearchLocation::LegacyConsulPath => "the state that an earlier release left at another path in Consul",
             };
             let destination = match (uses_copy, self.workspace.has_cluster_state()) {

@@ -79,6 +79,14 @@ impl StateRecord {
         run.wait_for(self.send_usage(run)).await?
     }
 
+    /// Stores only that the state is about to be copied, because the run may fail before it records the new location.
+    pub(in crate::runner) async fn announce_copy(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
+        let mut record = self.lock().stored.clone();
+        record.record_copy();
+        self.update(Workspace::record_copy);
+        run.wait_for(self.send(run, record)).await?.map(drop)
+    }
+
     async fn send_usage(&self, run: &RunContext<'_>) -> Result<Option<String>, AttemptError> {
         let mut record = self.lock().stored.clone();
         record.usage = self.usage();

@@ -3,9 +3,11 @@
 
 use std::path::PathBuf;
 
+use quorate_core::records::WORKSPACE;
 use quorate_core::state::{StateFile, rename};
 use quorate_core::task::Outcome;
 use quorate_core::task::manual::{ManualResult, ManualRun};
+use quorate_core::workspace::BackendAccess;
 use quorate_guardian::Exit;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::last_backend;
@@ -22,6 +24,7 @@ const LOCAL_MAX: u64 = 256 << 20;
 /// Moves one task's state to another task.
 pub(in crate::runner) struct StateMove<'a> {
     pub(in crate::runner) workspace: &'a WorkingDir<'a>,
+    pub(in crate::runner) access: BackendAccess,
     pub(in crate::runner) source_task: &'a str,
 }
 
@@ -42,6 +45,12 @@ impl StateMove<'_> {
         if content.trim_ascii().is_empty() {
             return conflict(format!(
                 "backend \"{kind}\" has no state for '{source_task}'. {}",
+                ManualRun::other_backend_hint(source_task)
+            ));
+        }
+        if !self.is_current(&content).await? {
+            return conflict(format!(
+                "backend \"{kind}\" has only an old copy of the state of '{source_task}'. {}",
                 ManualRun::other_backend_hint(source_task)
             ));
         }
@@ -74,6 +83,16 @@ impl StateMove<'_> {
                 .await?;
         }
         Ok((Outcome::Success, ManualResult::Moved))
+    }
+
+    /// Whether the old task's record allows `content`, which the run's backend has under that name.
+    async fn is_current(&self, content: &[u8]) -> Result<bool, AttemptError> {
+        let WorkingDir { run, terraform, .. } = self.workspace;
+        let key = WORKSPACE.register.key(self.source_task);
+        let stored = run.wait_for(terraform.revisions.replica.get(&key)).await?.map_err(AttemptError::failed)?;
+        let record = stored.and_then(|bytes| WORKSPACE.decode(&bytes)).filter(|it| it.location().is_some());
+        Ok(record
+            .is_none_or(|it| it.is_located_at(&self.access) || it.accepts(Some(&StateFile::read(content).outline()))))
     }
 
     /// Returns the output of a command that must succeed.

@@ -6,23 +6,32 @@ use quorate_core::definition::address::redact_credentials;
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::state::{StateFile, StateSummary, rename};
 use quorate_core::task::RunKind;
-use quorate_core::workspace::Workspace;
 use quorate_core::workspace::search::{
     self, BackendDifference, ClusterStorage, LastInit, LocationContents, SearchDecision, SearchFailure,
     SearchHoldReason, SearchInputs, SearchLocation,
 };
 use quorate_core::workspace::usage::Claim;
+use quorate_core::workspace::{BackendAccess, Workspace};
 use quorate_terraform::location::TASK_PLACEHOLDER;
 use quorate_terraform::{
     Backend, DefaultBackend, SelectedBackend, StepKind, backend, backend_http, is_key_name_rejected, last_backend,
     location,
 };
-use tracing::warn;
 
+use super::findings::{consul_path, read_permission};
+use super::location::StateLocation;
 use super::migration::{Migration, StateMigration, run_name};
 use super::unsaved::StateGuard;
 use crate::runner::attempt_error::{AttemptError, blocking};
 use crate::runner::run_context::RunContext;
+
+/// The result of reading a backend.
+enum Pulled {
+    /// The task's state, if the backend has one.
+    Visible(Option<Vec<u8>>),
+    /// Consul's ACLs may be hiding the state. The error says so.
+    Denied(String),
+}
 
 /// One run's search for its state.
 pub(in crate::runner) struct StateSearch<'a> {
@@ -69,9 +78,11 @@ impl<'a> StateSearch<'a> {
             };
         };
         record.update(|record| *record = updated_record);
+        self.migrator.report(&search::findings(&inputs, &read_results), self.previous_backend.as_ref());
+        let run_backend = inputs.run_backend;
         // Claim before copying, or two tasks could move their states to the same URL.
         if self.migrator.run.start.writes_state()
-            && let Some(owner) = record.claim(self.migrator.run, inputs.run_backend.url.map(Claim::Owns)).await?
+            && let Some(owner) = record.claim(self.migrator.run, run_backend.url.clone().map(Claim::Owns)).await?
         {
             return self.hold(&SearchHoldReason::SharedWith(owner)).await;
         }
@@ -81,7 +92,14 @@ impl<'a> StateSearch<'a> {
                     Some(content) => content,
                     None => self.migrator.read_cluster_state().await?,
                 };
-                self.migrator.migrate(Some((content, location))).await
+                if self.migrator.run.start.writes_state() && !current_record.is_located_at(&run_backend) {
+                    record.announce_copy(self.migrator.run).await?;
+                }
+                let migration = self.migrator.migrate(Some((content, location))).await?;
+                if self.migrator.workspace.has_cluster_state() {
+                    Box::pin(StateLocation(self.migrator).record(migration)).await?;
+                }
+                Ok(migration)
             }
             _ if self.migrator.run.start.is_speculative() => {
                 let content = Box::pin(self.read_current_backend()).await?;
@@ -97,9 +115,12 @@ impl<'a> StateSearch<'a> {
         match self.contents.remove(&SearchLocation::RunBackend) {
             Some(content) => Ok(Some(content)),
             None if !self.migrator.workspace.has_cluster_state() => {
-                self.read_state_at(SearchLocation::RunBackend).await
+                match self.read_state_at(SearchLocation::RunBackend).await? {
+                    Pulled::Visible(content) => Ok(content),
+                    Pulled::Denied(error) => Err(AttemptError::Failed(error)),
+                }
             }
-            None if self.cluster_summary.current.is_some() => self.read_state_at(SearchLocation::Cluster).await,
+            None if self.cluster_summary.current.is_some() => self.migrator.read_cluster_state().await.map(Some),
             None => Ok(None),
         }
     }
@@ -126,6 +147,7 @@ impl<'a> StateSearch<'a> {
             legacy_locations: [SearchLocation::Consul, SearchLocation::LegacyConsulPath]
                 .into_iter()
                 .filter(|it| self.backend_at(*it).is_some())
+                .chain(self.migrator.may_have_cts_key().then_some(SearchLocation::ConsulKey))
                 .collect(),
             is_initialized: self.is_initialized(),
             is_clustered: access.is_clustered,
@@ -153,7 +175,7 @@ impl<'a> StateSearch<'a> {
             SelectedBackend { backend, env }
         };
         match location {
-            SearchLocation::Cluster => None,
+            SearchLocation::Cluster | SearchLocation::ConsulKey => None,
             SearchLocation::RunBackend => Some(workspace.state.clone()),
             SearchLocation::Directory => self.previous_backend.clone().map(with_env),
             SearchLocation::Consul => cts_backend,
@@ -184,9 +206,16 @@ impl<'a> StateSearch<'a> {
 
     /// Reads a location and caches its state or error.
     async fn read(&mut self, location: SearchLocation) -> Result<LocationContents, AttemptError> {
+        if location == SearchLocation::ConsulKey {
+            return Box::pin(self.migrator.read_cts_key()).await;
+        }
         match Box::pin(self.read_state_at(location)).await {
-            Ok(None) => Ok(LocationContents::Empty),
-            Ok(Some(content)) => {
+            Ok(Pulled::Denied(reason)) => {
+                self.errors.insert(location, reason);
+                Ok(LocationContents::Denied)
+            }
+            Ok(Pulled::Visible(None)) => Ok(LocationContents::Empty),
+            Ok(Pulled::Visible(Some(content))) => {
                 let outline = StateFile::read(&content).outline();
                 self.contents.insert(location, content);
                 Ok(LocationContents::State(outline))
@@ -201,10 +230,10 @@ impl<'a> StateSearch<'a> {
 
     /// Returns the state at a location. For a previous backend that tasks may have shared, includes only this task's
     /// resources.
-    async fn read_state_at(&mut self, location: SearchLocation) -> Result<Option<Vec<u8>>, AttemptError> {
+    async fn read_state_at(&mut self, location: SearchLocation) -> Result<Pulled, AttemptError> {
         let StateMigration { run, workspace, .. } = self.migrator;
         let Some(mut backend) = self.backend_at(location) else {
-            return self.migrator.read_cluster_state().await.map(Some);
+            return self.migrator.read_cluster_state().await.map(|content| Pulled::Visible(Some(content)));
         };
         // This backend locks a workspace even to read it.
         if run.start.is_speculative() && backend.backend.kind == "consul" {
@@ -215,25 +244,27 @@ impl<'a> StateSearch<'a> {
             && self.is_initialized()
             && let Ok(content) = self.migrator.run_backend_step(StepKind::StatePull, &workspace.env).await?
         {
-            return Ok(non_empty(content));
+            return Ok(Pulled::Visible(non_empty(content)));
         }
         self.has_changed_directory = true;
         let content = match self.pull(&backend, location).await {
             Err(AttemptError::Failed(error)) if backend.backend.kind == "consul" && is_key_name_rejected(&error) => {
-                return self.confirm_absence(&backend, location, &error).await.map(|()| None);
+                return self.confirm_absence(&backend, location, &error).await.map(|()| Pulled::Visible(None));
             }
             content => content?,
         };
-        let Some(content) = content else { return Ok(None) };
+        let Pulled::Visible(Some(content)) = content else { return Ok(content) };
         let task = &run.start.task;
         if location == SearchLocation::RunBackend
             || backend.has_workspaces()
             || StateFile::read(&content).outline().other_task(task).is_none()
         {
-            return Ok(Some(content));
+            return Ok(Pulled::Visible(Some(content)));
         }
         run.log_message("the earlier backend also has resources of other tasks, which are not copied");
-        rename::without_other_tasks(&content, task).map(Some).map_err(AttemptError::failed)
+        rename::without_other_tasks(&content, task)
+            .map(|content| Pulled::Visible(Some(content)))
+            .map_err(AttemptError::failed)
     }
 
     /// Succeeds if the agent's Consul has no state for the task, after it rejected Terraform's request with `error`.
@@ -266,7 +297,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Reads the task's state from a backend, if it has one.
-    async fn pull(&self, source: &SelectedBackend, location: SearchLocation) -> Result<Option<Vec<u8>>, AttemptError> {
+    async fn pull(&self, source: &SelectedBackend, location: SearchLocation) -> Result<Pulled, AttemptError> {
         let StateMigration { run, workspace, .. } = self.migrator;
         let dir = run.dir().to_owned();
         let backend = source.backend.clone();
@@ -285,20 +316,22 @@ impl<'a> StateSearch<'a> {
             Err(cause) => read_error(run, source, location, StepKind::Init, &redact_credentials(cause)),
             Ok(_) => read_error(run, source, location, step, message),
         };
+        // `init` reads one key, which Consul denies. Selecting a workspace lists keys, which Consul silently filters.
+        let denial = init
+            .as_ref()
+            .err()
+            .filter(|it| source.backend.kind == "consul" && it.contains("403") && it.contains("ermission denied"))
+            .map(|_| format!("the Consul token is missing {}", read_permission(consul_path(&source.backend))));
+        let denied =
+            |text: &str| Pulled::Denied(read_error(run, source, location, StepKind::Init, text).message().to_owned());
+        if let Some(text) = &denial
+            && matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath)
+        {
+            return Ok(denied(text));
+        }
         if let Err(message) = &init {
             let dir = run.dir().to_owned();
             let recorded_backend = blocking(move || last_backend::recorded_backend(&dir)).await?;
-            let is_legacy_location = matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath);
-            if is_legacy_location && message.contains("403") && message.contains("ermission denied") {
-                let text = if location == SearchLocation::Consul {
-                    "permission denied while checking Consul for a state left by CTS: the task starts without one"
-                } else {
-                    "permission denied while checking Consul for a state that an earlier release left at another path"
-                };
-                warn!(task = run.start.task.as_str(), "{text}");
-                run.log_message(text);
-                return Ok(None);
-            }
             // If the backend was recorded, only a module or provider is missing, which the run itself reports.
             if !recorded_backend
                 .is_some_and(|recorded_backend| last_backend::is_same(&recorded_backend, &source.backend))
@@ -310,12 +343,12 @@ impl<'a> StateSearch<'a> {
             && let Err(message) = self.migrator.run_backend_step(StepKind::WorkspaceSelect, &env).await?
         {
             if message.contains("doesn't exist") || message.contains("does not exist") {
-                return Ok(None);
+                return Ok(denial.as_deref().map_or(Pulled::Visible(None), denied));
             }
             return Err(step_error(StepKind::WorkspaceSelect, &message));
         }
         match self.migrator.run_backend_step(StepKind::StatePull, &env).await? {
-            Ok(content) => Ok(non_empty(content)),
+            Ok(content) => Ok(Pulled::Visible(non_empty(content))),
             Err(message) => Err(step_error(StepKind::StatePull, &message)),
         }
     }
@@ -334,6 +367,7 @@ impl<'a> StateSearch<'a> {
             SearchHoldReason::SharedWith(other_task) => shared_url_message(&run.start.task, other_task),
             SearchHoldReason::Missing => finding_message("no state"),
             SearchHoldReason::Outdated => finding_message("a different or older state"),
+            SearchHoldReason::OldCopy => old_copy_message(&run.start.task, &self.migrator.backend_access()),
             SearchHoldReason::Unreachable => self.location_mismatch_message("and has no access to the first location"),
             SearchHoldReason::NotInEitherBackend => {
                 self.location_mismatch_message("and found the state in neither location")
@@ -344,25 +378,31 @@ impl<'a> StateSearch<'a> {
         };
         let (text, claim) = match reason {
             SearchHoldReason::SharedWith(_) => (why.clone(), Some(Claim::Refused)),
+            SearchHoldReason::OldCopy => (why.clone(), None),
             _ => (not_found_message(&run.start.task, &why), None),
         };
         workspace.record.claim(run, claim).await?;
         self.place_hold(&text, run.start.kind.applies()).await;
-        Err(AttemptError::Failed(why))
+        // The status shows the advice only for a task that exists, which a planned one may not.
+        Err(AttemptError::Failed(if run.start.kind.applies() || run.start.is_speculative() {
+            why
+        } else {
+            Hold::new(&run.start.task, Reason::StateNotFound, text).summary()
+        }))
     }
 
     async fn fail(&self, failure: SearchFailure) -> Result<Migration, AttemptError> {
         let start = self.migrator.run.start;
         let error = |location| self.errors.get(&location).cloned().unwrap_or_default();
         Err(match failure {
-            SearchFailure::Unreadable(SearchLocation::Recorded) if start.kind == RunKind::Prepare => {
+            SearchFailure::RecordedStateUnreadable(SearchLocation::Recorded) if start.kind == RunKind::Prepare => {
                 return self.migrator.migrate(None).await;
             }
             // The backend may respond to the next attempt, so the task only gets a warning.
-            SearchFailure::Unreadable(SearchLocation::Recorded) => {
+            SearchFailure::RecordedStateUnreadable(location) => {
                 let reason = self.location_mismatch_message("and cannot read the first location");
                 self.place_hold(&not_found_message(&start.task, &reason), false).await;
-                AttemptError::Failed(format!("{}\n\n{reason}", error(SearchLocation::Recorded)))
+                AttemptError::Failed(format!("{}\n\n{reason}", error(location)))
             }
             SearchFailure::Unreadable(location) => AttemptError::Failed(error(location)),
             SearchFailure::InOtherCluster => other_cluster_error(self.migrator.run),
@@ -416,6 +456,14 @@ fn shared_url_message(task: &str, other_task: &str) -> String {
     )
 }
 
+fn old_copy_message(task: &str, backend: &BackendAccess) -> String {
+    format!(
+        "the state of {task} was destroyed, deleted or moved, but {backend} has a state with that name and with \
+         resources. If it is an old copy, a run could destroy resources that another task now manages: remove it from \
+         that backend. Otherwise, verify that it is the task's current state"
+    )
+}
+
 fn not_found_message(task: &str, reason: &str) -> String {
     format!(
         "{reason}. A run could create its resources again. Fix that agent's backend, or upload the state with \
@@ -438,7 +486,9 @@ fn read_error(
         SearchLocation::RunBackend | SearchLocation::Cluster | SearchLocation::Recorded => {
             "without that state everything may be created again"
         }
-        SearchLocation::Consul => "CTS may have left a state there, and without it everything would be created again",
+        SearchLocation::Consul | SearchLocation::ConsulKey => {
+            "CTS may have left a state there, and without it everything would be created again"
+        }
         SearchLocation::LegacyConsulPath => {
             "an earlier release may have left a state there, and without it everything would be created again"
         }
