@@ -107,6 +107,8 @@ pub enum Feature {
     AppliedResources,
     /// The record of a task name says that its Terraform state is empty, and lists no imported states.
     EmptyStates,
+    /// A task is held because a Terraform action cannot be repeated.
+    ActionHolds,
 }
 
 impl Feature {
@@ -141,7 +143,7 @@ impl Feature {
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
             Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
-            Self::Repeats | Self::AppliedResources | Self::EmptyStates => 10,
+            Self::Repeats | Self::AppliedResources | Self::EmptyStates | Self::ActionHolds => 10,
         }
     }
 
@@ -170,6 +172,7 @@ impl Feature {
             Self::LateSuccess => "recording the success of a run whose agent is lost",
             Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::StateLocations => "storing Terraform state locations",
+            Self::ActionHolds => "a hold for a Terraform action",
             Self::EmptyStates => "recording that a Terraform state is empty",
             Self::FullRevisions => "deploying or rolling back a task",
             Self::RecoveryMarker => "marking the end of a recovery",

@@ -34,6 +34,8 @@ pub enum Reason {
     OutdatedFiles,
     /// The task's state is missing from an agent's backend, and the agent cannot migrate it there.
     StateNotFound,
+    /// An incomplete Terraform action cannot be repeated for only the resources that triggered it.
+    UnrepeatableAction,
 }
 
 impl Reason {
@@ -48,6 +50,7 @@ impl Reason {
             Self::Renamed => "renamed",
             Self::OutdatedFiles => "outdated-files",
             Self::StateNotFound => "state-not-found",
+            Self::UnrepeatableAction => "unrepeatable-action",
         }
     }
 

@@ -33,13 +33,13 @@ pub struct ApplyEffects {
     has_gaps: bool,
 }
 
-/// The addresses of the actions that an apply had to invoke. An action with several triggers can be in both lists.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The invocations that an apply had to make. An action with several triggers can be in both lists.
+#[derive(Debug, Default, PartialEq)]
 pub struct ActionResults<'a> {
     /// The actions that completed.
-    pub completed: Vec<&'a str>,
+    pub completed: Vec<&'a Invocation>,
     /// The actions that did not complete although their resource may have changed.
-    pub incomplete: Vec<&'a str>,
+    pub incomplete: Vec<&'a Invocation>,
 }
 
 impl ApplyEffects {
@@ -106,15 +106,17 @@ impl ApplyEffects {
         let mut unfinished_resources = BTreeSet::new();
         for action in planned {
             let count = completions.entry((action.address.clone(), action.resource().map(str::to_owned))).or_default();
-            let has_completed = has_succeeded || *count > 0 && !unfinished_resources.contains(&action.resource());
+            // The event for an invoked action does not say which caller it was for.
+            let is_reported = *count > 0 && action.caller().is_none();
+            let has_completed = has_succeeded || is_reported && !unfinished_resources.contains(&action.resource());
             *count = count.saturating_sub(1);
             if action.precedes_change() {
                 continue;
             }
             if has_completed {
-                results.completed.push(&action.address);
+                results.completed.push(action);
             } else if action.resource().is_some_and(|resource| self.has_gaps || self.started.contains(resource)) {
-                results.incomplete.push(&action.address);
+                results.incomplete.push(action);
                 unfinished_resources.insert(action.resource());
             }
         }
@@ -236,9 +238,9 @@ mod tests {
         let hook = json!({"action": {"addr": "stage"}, "lifecycle": {"resource": {"addr": "a.b"}}});
         let mut effects =
             effects(&[change("apply_start", "a.b", "update"), json!({"type": "action_complete", "hook": hook})]);
-        let expected = ActionResults { completed: vec!["stage"], incomplete: vec!["commit"] };
+        let expected = ActionResults { completed: vec![&planned[1]], incomplete: vec![&planned[2]] };
         assert_eq!(effects.action_results(&planned, false), expected);
         effects.handle_gap();
-        assert_eq!(effects.action_results(&planned, false).incomplete, ["commit", "announce"]);
+        assert_eq!(effects.action_results(&planned, false).incomplete, [&planned[2], &planned[3]]);
     }
 }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::definition::address::redact_credentials;
+use quorate_core::workspace::actions::PendingAction;
 
 use self::step_output::StepOutput;
 use super::Binary;
@@ -44,6 +45,9 @@ pub const ERROR_TEXT_MAX: usize = 16 * 1024;
 /// The maximum number of retries when the workspace creation lock is taken. The lock is held for milliseconds, so even
 /// dozens of new tasks need fewer attempts.
 const LOCK_RETRIES_MAX: u32 = 30;
+
+/// The maximum number of `-target` arguments that select the callers of an action. A command line is limited in size.
+const TARGETS_MAX: usize = 1000;
 
 /// The advice when the old and the new backend have unrelated states of a task.
 const STATE_CONFLICT_ADVICE: &str = "This task's previous backend and the configured one have different states. \
@@ -136,7 +140,7 @@ pub struct Run {
     lock_retries: LockRetries,
     purpose: RunPurpose,
     /// The Terraform action that the run plans instead of resource changes.
-    invoked_action: Option<String>,
+    invoked_action: Option<PendingAction>,
     redactor: Option<Arc<dyn Redact>>,
 }
 
@@ -234,11 +238,11 @@ impl Run {
         self.with_purpose(RunPurpose::Review)
     }
 
-    /// Like [`Self::with_review`], but plans only the Terraform action at `address`. The plan has no changes if the
+    /// Like [`Self::with_review`], but plans only this Terraform action. The plan has no changes if the
     /// module does not define that action.
     #[must_use]
-    pub fn invoke_only(self, address: String) -> Self {
-        Self { invoked_action: Some(address), ..self }.with_review()
+    pub fn invoke_only(self, action: PendingAction) -> Self {
+        Self { invoked_action: Some(action), ..self }.with_review()
     }
 
     /// Replaces the `apply` step that is due with a plan and its review.
@@ -354,8 +358,11 @@ impl Run {
         match &self.stage {
             Stage::Step(kind) => {
                 let mut step = steps::step(&self.binary, &self.task, *kind);
-                if let (StepKind::SavePlan, Some(address)) = (kind, &self.invoked_action) {
-                    step.argv.push(format!("-invoke={address}").into());
+                if let (StepKind::SavePlan, Some(action)) = (kind, &self.invoked_action) {
+                    step.argv.push(format!("-invoke={}", action.address).into());
+                    if self.binary.version.at_least(1, 16) && action.changed.len() <= TARGETS_MAX {
+                        step.argv.extend(action.changed.iter().map(|resource| format!("-target={resource}").into()));
+                    }
                 }
                 Action::Exec(step)
             }
@@ -442,7 +449,9 @@ impl Run {
                     Some(Plan { text: self.for_display(&stdout_text), has_changes: exit == Exit::Code(2) });
                 Stage::Finished(Ok(()))
             }
-            StepKind::SavePlan if ok || self.invoked_action.as_ref().is_some_and(|it| output.is_action_missing(it)) => {
+            StepKind::SavePlan
+                if ok || self.invoked_action.as_ref().is_some_and(|it| output.is_action_missing(&it.address)) =>
+            {
                 let has_changes = exit == Exit::Code(2);
                 self.results.plan = Some(Plan { text: self.for_display(&stdout_text), has_changes });
                 if has_changes && self.purpose != RunPurpose::SavePlan {
@@ -522,6 +531,11 @@ impl Run {
 pub fn needs_init(stderr: &str, has_run_init: bool) -> bool {
     let output = StepOutput { stdout: "", stderr };
     if has_run_init { output.is_provider_missing() } else { output.needs_init() }
+}
+
+/// Whether this error of `plan -invoke` reports that an action uses `caller`, and a calling resource has no instance.
+pub fn is_caller_missing(error: &str) -> bool {
+    error.split_whitespace().collect::<Vec<_>>().join(" ").contains("not found for action")
 }
 
 /// Truncates long output to its tail, starting at a line boundary if possible.

@@ -1,5 +1,8 @@
 //! Terraform actions that fail or are interrupted after their resource is saved. Needs the newest Terraform.
 
+use std::fs;
+use std::os::unix::fs::symlink;
+
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use test_support::programs::fetch;
@@ -197,4 +200,60 @@ fn once_mode_repeats_the_actions_of_its_previous_invocation() {
         check_once(true);
         assert_eq!(net.read("device"), ALL_STEPS);
     }
+}
+
+/// One resource for each line of the file `servers`. Creating one triggers a commit.
+const SERVERS: &str = r#"
+resource "terraform_data" "server" {
+  for_each = toset(compact(split("\n", file("DIR/servers"))))
+  lifecycle {
+    action_trigger {
+      events  = [after_create]
+      actions = [action.local_command.register]
+    }
+  }
+}
+action "local_command" "register" {
+  config {
+    command   = "sh"
+    arguments = ["DIR/device.sh", "commit"]
+  }
+}
+"#;
+
+/// conda-forge has no Terraform 1.16, so a script adds its behavior to 1.15.
+#[test]
+fn an_action_with_a_caller_is_repeated_only_for_its_own_resource() {
+    let mut net = DeviceSite::new(1, "local", SERVERS, NO_RETRIES);
+    let bin = net.site.path().join("bin");
+    fs::create_dir(&bin).unwrap();
+    fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/terraform-1.16.py"), bin.join("terraform")).unwrap();
+    symlink(fetch("conda", &["terraform"]).join("bin/terraform"), net.site.path().join("real-terraform")).unwrap();
+    let driver = format!("driver \"terraform\" {{ path = {} }}\n", json!(bin));
+    net.site.shape.more += &driver;
+    net.write("device.sh", DEVICE);
+    net.write("servers", "a\n");
+    net.site.bootstrap();
+    net.wait(0, "in-sync", "success");
+    let fails = || assert!(!net.site.command(0, &["task", "run", "-wait", "net"]).status.success());
+    let fail_to_add = |servers: &str| {
+        net.write("servers", servers);
+        net.write("busy", "");
+        fails();
+        net.remove("busy");
+    };
+    let only_b = "module.net.terraform_data.server[\"b\"]\n";
+    fail_to_add("a\nb\n");
+    net.run(0, "task run -wait net");
+    assert_eq!(net.read("callers"), only_b);
+
+    net.write("destroys", "");
+    fail_to_add("a\nb\nc\n");
+    fails();
+    let hold = net.wait(0, "blocked", "failure")["holds"][0].take();
+    assert!(hold["reason"] == "unrepeatable-action" && hold["text"].as_str().unwrap().contains("[\"c\"]"), "{hold}");
+    net.run(0, "state dismiss net");
+    net.wait(0, "in-sync", "success");
+    assert_eq!((net.read("callers").as_str(), net.read("device").as_str()), (only_b, "commit\ncommit\n"));
+    net.site.end();
 }

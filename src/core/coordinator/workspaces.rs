@@ -170,7 +170,8 @@ pub(super) fn record_lost_apply(task: &TaskName, run: RunId, agent: &MemberId, s
 }
 
 /// Dismisses a task's holds and warnings. Dismissing `state-not-found` also gives up the recorded state, unless the task
-/// was held for using another task's URL and so has not lost its own state.
+/// was held for using another task's URL and so has not lost its own state. Dismissing `unrepeatable-action` gives up that
+/// action.
 pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
     let record = workspace_record(task, state);
     if record.warnings != SearchWarnings::default() {
@@ -183,7 +184,11 @@ pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
             publish_warnings(task, warnings.clone(), state);
         }
     }
-    let is_state_missing = state.tasks.view().task_holds(task).iter().any(|hold| hold.reason == Reason::StateNotFound);
+    let has_hold = |reason| state.tasks.view().task_holds(task).iter().any(|hold| hold.reason == reason);
+    let (is_state_missing, is_action_stuck) = (has_hold(Reason::StateNotFound), has_hold(Reason::UnrepeatableAction));
+    if is_action_stuck {
+        update(task, state, |workspace| workspace.actions.dismiss_first());
+    }
     if is_state_missing && record.usage.claim != Some(Claim::Refused) {
         if let Some(location) = record.location().filter(|_| record.version().is_some()) {
             let advice = adoption_advice(task);

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::sensitive;
+use crate::extensible::is_default;
+use crate::revision::Digest;
 use crate::task::resource_changes::ChangeSummary;
 
 /// Bounds the search for a common order, which does not exist if resources list actions in opposite orders.
@@ -29,6 +31,15 @@ pub struct Invocation {
     /// The resource change that triggers the action, or `None` with `-invoke`.
     #[serde(skip_serializing_if = "Option::is_none")]
     lifecycle_action_trigger: Option<LifecycleTrigger>,
+    #[serde(skip_serializing_if = "is_default")]
+    invoke_action_trigger: InvokeTrigger,
+}
+
+/// The context of an action that `-invoke` planned.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct InvokeTrigger {
+    calling_resource_address: Option<String>,
 }
 
 /// The event that invokes an action. The fields are in sort order.
@@ -57,6 +68,23 @@ impl Invocation {
         self.resource().is_some() && !self.precedes_change()
     }
 
+    /// Whether the action runs after its resource is destroyed.
+    pub fn follows_destroy(&self) -> bool {
+        self.lifecycle_action_trigger.as_ref().is_some_and(|trigger| trigger.action_trigger_event == "AfterDestroy")
+    }
+
+    /// Returns the resource for which `-invoke` runs an action that uses `caller`.
+    pub fn caller(&self) -> Option<&str> {
+        self.invoke_action_trigger.calling_resource_address.as_deref()
+    }
+
+    /// Returns a hash of the action's arguments.
+    pub fn arguments_hash(&self) -> String {
+        let mut arguments = self.config_values.clone();
+        arguments.sort_all_objects();
+        Digest::of(&arguments).short().to_string()
+    }
+
     pub(super) fn redact(&mut self) {
         sensitive::redact(&mut self.config_values, self.config_sensitive.as_ref());
     }
@@ -69,7 +97,9 @@ impl Invocation {
 /// Puts invocations into a fixed order, because Terraform's differs between identical plans. Each resource's actions keep
 /// their order, even if only the last invocation of a shared action is repeated.
 pub(super) fn sort(invocations: &mut Vec<Invocation>) {
-    invocations.stable_sort_by_key(|it| (it.follows_change(), it.lifecycle_action_trigger.clone()));
+    invocations.stable_sort_by_key(|it| {
+        (it.follows_change(), it.lifecycle_action_trigger.clone(), it.caller().map(str::to_owned))
+    });
     // An invocation's step is after its resource's previous one, and not before any other invocation of its action.
     let (mut steps, mut action_steps) = (vec![0; invocations.len()], BTreeMap::new());
     for _ in 0..SORT_ROUNDS {

@@ -1,25 +1,32 @@
 //! Keeps a task's [pending Terraform actions](quorate_core::workspace::actions) current during a run.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
-use quorate_core::hold::dismiss_command;
+use quorate_cluster::Feature;
+use quorate_cluster::collections::Collect as _;
+use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::plan::actions::Invocation;
-use quorate_core::workspace::actions::PendingActions;
+use quorate_core::state::StateFile;
+use quorate_core::workspace::actions::{PendingAction, PendingActions, Repetition};
 use quorate_guardian::Exit;
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::installed_modules_trigger_actions;
+use quorate_terraform::{StepKind, steps};
 use tracing::debug;
 
 use super::attempt_error::{AttemptError, blocking};
 use super::processes::ProcessResult;
+use super::state::unsaved::StateGuard;
 use super::working_dir::WorkingDir;
 
-/// The file in the task directory that lists the pending actions if the cluster stores no record, as with `-once`.
+/// The file in the task directory that lists the pending actions if the cluster stores no record, as with `-once`. Each
+/// line is an address, or JSON for an action with resources.
 const FILE: &str = ".pending-actions";
 /// Maximum size of [`FILE`], in bytes.
 const FILE_MAX: u64 = 16 << 20;
-/// Maximum number of actions listed in a message.
+/// Maximum number of addresses listed in a message.
 const LISTED_MAX: usize = 5;
 
 /// Reads and stores the pending actions of a run's task.
@@ -48,9 +55,10 @@ impl ActionTracker<'_> {
             result => result,
         };
         let content = blocking(read).await?;
-        self.0
-            .record
-            .update(|record| String::from_utf8_lossy(&content).lines().for_each(|line| record.actions.add([line])));
+        for line in String::from_utf8_lossy(&content).lines() {
+            let action = serde_json::from_str(line).unwrap_or_else(|_| PendingAction::from(line));
+            self.0.record.update(|record| record.actions.add([action]));
+        }
         Ok(())
     }
 
@@ -59,8 +67,65 @@ impl ActionTracker<'_> {
     }
 
     /// Returns the action to invoke next.
-    pub(super) fn first(&self) -> Option<String> {
-        self.pending().addresses().next().map(str::to_owned)
+    pub(super) fn first(&self) -> Option<PendingAction> {
+        self.pending().all().first().cloned()
+    }
+
+    /// Converts invocations to the form in which they are stored.
+    fn to_pending<'i>(&self, invocations: impl IntoIterator<Item = &'i Invocation>) -> Vec<PendingAction> {
+        let has_callers = self.0.binary.version.at_least(1, 16);
+        let convert = |invocation: &Invocation| {
+            let mut action = PendingAction::from(invocation.address.as_str());
+            let resource = invocation.resource().map(str::to_owned);
+            if invocation.follows_destroy() {
+                action.destroyed.extend(resource.map(|it| (it, invocation.arguments_hash())));
+            } else {
+                action.changed.extend(resource.filter(|_| has_callers).or(invocation.caller().map(str::to_owned)));
+            }
+            action
+        };
+        invocations.into_iter().map(convert).collect()
+    }
+
+    /// Fails if a plan repeats the first action more widely than it was planned.
+    pub(super) async fn check_repetition(
+        &self,
+        planned: &[Invocation],
+        guard: StateGuard<'_>,
+    ) -> Result<(), AttemptError> {
+        let repeated = planned.iter().filter(|it| it.resource().is_none());
+        let plan: Vec<_> =
+            repeated.map(|it| Repetition { caller: it.caller(), arguments: it.arguments_hash() }).collect();
+        let Some(action) = self.first().filter(|_| !plan.is_empty()) else { return Ok(()) };
+        let existing = if action.only_follows_destroy() { self.existing_resources().await? } else { BTreeSet::new() };
+        if action.allows(&plan, &existing) { Ok(()) } else { Err(self.hold(&action, guard).await) }
+    }
+
+    async fn existing_resources(&self) -> Result<BTreeSet<String>, AttemptError> {
+        let (WorkingDir { run, binary, env, .. }, mut content) = (self.0, Vec::new());
+        let result = self.0.step(steps::step(binary, &run.start.task, StepKind::StatePull), env, &mut content).await?;
+        if result.exit != Exit::Code(0) {
+            return Err(AttemptError::Failed(result.with_tail("the state cannot be read to repeat an action")));
+        }
+        let listing = StateFile::read(&content).listing().map_err(AttemptError::failed)?;
+        Ok(listing.instances().map(|it| it.address).collect_set())
+    }
+
+    /// Holds the task for an action that cannot be repeated, and returns the run's error. Without a hold, every run
+    /// fails that way until an operator gives up on the action.
+    pub(super) async fn hold(&self, action: &PendingAction, guard: StateGuard<'_>) -> AttemptError {
+        let run = self.0.run;
+        let resources = abbreviate(action.destroyed.keys().chain(&action.changed).map(String::as_str));
+        let text = run.mask().redact_text(&format!(
+            "{} did not complete for {}, and Terraform cannot repeat it as it was planned without affecting other \
+             resources. Make that change on the device yourself",
+            action.address,
+            if resources.is_empty() { "a resource" } else { &resources }
+        ));
+        if run.start.workspace.is_some() && guard.service.allows(Feature::ActionHolds) {
+            guard.hold(Hold::new(&run.start.task, Reason::UnrepeatableAction, text.clone())).await;
+        }
+        AttemptError::Failed(text)
     }
 
     /// Runs the step that applies a plan. Its actions are stored first, because this machine may fail at any time.
@@ -74,15 +139,15 @@ impl ActionTracker<'_> {
         if before.is_full() && planned.iter().any(Invocation::follows_change) {
             return Err(AttemptError::failed("the plan was not applied: too many Terraform actions are pending"));
         }
-        let addresses = planned.iter().filter(|it| it.follows_change()).map(|it| it.address.as_str());
-        record.update(|record| record.actions.add(addresses));
+        record.update(|record| record.actions.add(self.to_pending(planned.iter().filter(|it| it.follows_change()))));
         self.store().await?;
 
         *self.0.effects() = ApplyEffects::default();
         let result = self.0.step(step, env, &mut Vec::new()).await;
         let has_succeeded = result.as_ref().is_ok_and(|result| result.exit == Exit::Code(0));
         let actions = self.0.effects().action_results(planned, has_succeeded);
-        record.update(|record| record.actions.record_apply(before, &actions.completed, &actions.incomplete));
+        let (completed, incomplete) = (self.to_pending(actions.completed), self.to_pending(actions.incomplete));
+        record.update(|record| record.actions.record_apply(before, completed, incomplete));
         if has_succeeded {
             self.store().await?;
         } else if let Err(error) = record.store_after_failure(run).await.and(self.update_file().await) {
@@ -91,9 +156,9 @@ impl ActionTracker<'_> {
         result
     }
 
-    /// Removes an action that completed or no longer exists.
-    pub(super) async fn remove(&self, address: &str) -> Result<(), AttemptError> {
-        self.0.record.update(|record| record.actions.remove([address]));
+    /// Removes an action that no longer exists, or its resources that no longer do.
+    pub(super) async fn remove(&self, action: PendingAction) -> Result<(), AttemptError> {
+        self.0.record.update(|record| record.actions.remove([action]));
         self.store().await
     }
 
@@ -105,7 +170,10 @@ impl ActionTracker<'_> {
 
     async fn update_file(&self) -> Result<(), AttemptError> {
         let (dir, is_in_cluster) = (self.0.run.dir().to_owned(), self.0.run.start.workspace.is_some());
-        let content = self.pending().addresses().collect::<Vec<_>>().join("\n");
+        let line = |it: &PendingAction| {
+            if it.has_resources() { serde_json::json!(it).to_string() } else { it.address.clone() }
+        };
+        let content = self.pending().all().iter().map(line).collect::<Vec<_>>().join("\n");
         let write = move || {
             let directory = Directory::open(&dir)?;
             if is_in_cluster || content.is_empty() {
@@ -121,10 +189,6 @@ impl ActionTracker<'_> {
     pub(super) fn warning(&self) -> Option<String> {
         let run = self.0.run;
         let pending = Some(self.pending()).filter(|pending| !pending.is_empty())?;
-        let mut addresses: Vec<&str> = pending.addresses().take(LISTED_MAX + 1).collect();
-        if let Some(last) = addresses.get_mut(LISTED_MAX) {
-            *last = "and more";
-        }
         let remedy = match run.start.workspace {
             Some(_) => format!("run `{}`", dismiss_command(&run.start.task)),
             None => format!("delete {} on {}", run.task_dir.join(FILE).display(), run.me),
@@ -132,7 +196,7 @@ impl ActionTracker<'_> {
         Some(format!(
             "Warning: these Terraform actions have not completed: {}. The next run invokes those that the module still \
              defines. To skip them, which can leave the device out of date, {remedy}",
-            run.mask().redact_text(&addresses.join(", "))
+            run.mask().redact_text(&abbreviate(pending.addresses()))
         ))
     }
 
@@ -145,4 +209,13 @@ impl ActionTracker<'_> {
             error => error,
         }
     }
+}
+
+/// Lists the first few addresses.
+fn abbreviate<'a>(addresses: impl Iterator<Item = &'a str>) -> String {
+    let mut addresses: Vec<&str> = addresses.take(LISTED_MAX + 1).collect();
+    if let Some(last) = addresses.get_mut(LISTED_MAX) {
+        *last = "and more";
+    }
+    addresses.join(", ")
 }

@@ -8,6 +8,7 @@ use quorate_core::plan::actions::Invocation;
 use quorate_core::revision::DeploymentRunKind;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::drift::PlanInputs;
+use quorate_terraform::run::is_caller_missing;
 use quorate_terraform::{Action, StepKind, initialized};
 use tracing::{debug, warn};
 
@@ -157,7 +158,8 @@ impl Steps<'_> {
                     run.sleep(delay).await?;
                 }
                 Action::Review => {
-                    planned_actions = Some(read_plan(&json)?.action_invocations);
+                    let planned = planned_actions.insert(read_plan(&json)?.action_invocations);
+                    Box::pin(ActionTracker(workspace).check_repetition(planned, self.review.guard)).await?;
                     pending_approval = self.review_plan(steps, std::mem::take(&mut json), plan_source).await?;
                 }
                 // The planned actions must be stored before anything changes.
@@ -190,20 +192,31 @@ impl Steps<'_> {
         }
         actions.store().await?;
         let has_triggers = actions.is_needed().await;
-        while let Some(address) = actions.first() {
-            let name = run.mask().redact_text(&address);
-            let mut steps = self.workspace.steps(false, migration.uses_copy).invoke_only(address.clone());
+        while let Some(action) = actions.first() {
+            let name = run.mask().redact_text(&action.address);
+            let mut steps = self.workspace.steps(false, migration.uses_copy).invoke_only(action.clone());
             if has_triggers {
                 run.log_message(&format!("repeating {name}, which did not complete in an earlier attempt"));
-                if let Some(text) = self.advance(&mut steps, migration, None).await? {
-                    return Ok(Some(text));
+                match self.advance(&mut steps, migration, None).await {
+                    Ok(None) if actions.first().as_ref() != Some(&action) => continue,
+                    Ok(None) if action.only_follows_destroy() => {
+                        return Err(actions.hold(&action, self.review.guard).await);
+                    }
+                    Ok(None) => {}
+                    Err(AttemptError::Failed(error)) if is_caller_missing(&error) => {
+                        return Err(actions.hold(&action, self.review.guard).await);
+                    }
+                    result => return result,
                 }
             }
             if !steps.plan().is_some_and(|plan| plan.has_changes) {
                 run.log_message(&format!("skipping {name}, which was removed from the module"));
                 *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
             }
-            actions.remove(&address).await?;
+            // Destroyed resources are missing from every plan, so they get a pass of their own.
+            let mut skipped = action;
+            skipped.destroyed.retain(|_, _| !has_triggers);
+            actions.remove(skipped).await?;
         }
         Ok(None)
     }
@@ -287,9 +300,9 @@ impl Steps<'_> {
                 None => steps,
                 Some(PlanSource::Replan(plan))
                     if plan.view(None).repeats_action()
-                        && let Some(address) = ActionTracker(workspace).first() =>
+                        && let Some(action) = ActionTracker(workspace).first() =>
                 {
-                    steps.invoke_only(address)
+                    steps.invoke_only(action)
                 }
                 Some(PlanSource::New | PlanSource::Replan(_)) => steps.with_review(),
                 Some(PlanSource::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),

@@ -83,6 +83,11 @@ impl ClusterState {
         self.inner.handler.check_readable(task).await
     }
 
+    /// Whether the cluster version allows this feature.
+    pub(crate) fn allows(&self, feature: Feature) -> bool {
+        self.inner.views.borrow().version.allows(feature)
+    }
+
     /// Handles another agent's request as the leader. With `may_forward`, a follower forwards it to its leader, which
     /// does not forward it again.
     pub async fn handle_peer_request(&self, body: &[u8], may_forward: bool) -> ApiResponse {

@@ -55,6 +55,7 @@ impl StepOutput<'_> {
             |line: &str| line.starts_with("Error: action ") && line.ends_with(" does not exist in the configuration");
         self.stderr.lines().any(is_block_missing)
             || message.contains(&format!("action does not exist after expansion: {address}"))
+            || ["invoke", "invoked"].iter().any(|it| message.contains(&format!("{it} target {address} not found")))
     }
 
     /// Whether `init` is required. Every message about missing or outdated initialization mentions the command, except

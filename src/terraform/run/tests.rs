@@ -271,6 +271,20 @@ fn a_provider_that_only_the_state_needs_is_installed_by_one_more_init() {
 }
 
 #[test]
+fn a_removed_action_plans_nothing() {
+    for (error, is_removed) in [
+        ("Error: action does not exist after expansion: action.a.b", true),
+        ("Error: invoke target action.a.b not found", true),
+        ("Error: invoked target\naction.a.b not found", true),
+        ("Error: invoke target action.a.other not found", false),
+    ] {
+        let mut run = run(false).invoke_only("action.a.b".into());
+        step(&mut run, StepKind::SavePlan, Exit::Code(1), "", error);
+        assert_eq!(run.next() == Action::Done(Ok(())), is_removed, "{error}");
+    }
+}
+
+#[test]
 fn a_module_without_services_is_reported_in_plain_words() {
     let response = r#"{"valid": false, "diagnostics": [{"severity": "error", "summary": "Unsupported argument",
         "detail": "An argument named \"services\" is not expected here."}]}"#;
