@@ -26,6 +26,7 @@ mod limits;
 mod manual;
 mod moving;
 mod needs;
+mod one_state;
 mod operations;
 mod process;
 mod providers;

@@ -115,7 +115,7 @@ fn as_cts_left_it(sandbox: &CtsSandbox, consul: &Consul, task: &str, inputs: &st
 }
 
 /// Returns terraform or tofu, whichever the agent would choose.
-fn program() -> &'static str {
+pub(crate) fn program() -> &'static str {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).any(|dir| dir.join("terraform").is_file());
     if found { "terraform" } else { "tofu" }

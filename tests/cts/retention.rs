@@ -12,7 +12,7 @@ use crate::harness::{CtsSandbox, task};
 use crate::providers::{add_packed_release, install_from, module};
 use crate::state::{SERVICES, cluster};
 
-fn cli(sandbox: &CtsSandbox, words: &str) -> Output {
+pub(crate) fn cli(sandbox: &CtsSandbox, words: &str) -> Output {
     let mut command = sandbox.command(&words.split(' ').collect::<Vec<_>>());
     command.env("QUORATE_HTTP_ADDR", format!("http://127.0.0.1:{}", sandbox.port)).output().unwrap()
 }
