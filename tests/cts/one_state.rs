@@ -139,7 +139,8 @@ fn a_token_without_kv_access_stops_only_the_task_with_a_recorded_state() {
     let (agent, api) = (sandbox.serve(&cluster(&edge)), ApiClient::local(sandbox.port));
     let permission = "key:read for the prefix";
     until("the run fails", || agent.events("edge")[0]["error"].to_string().contains(permission));
-    assert_eq!(agent.get("cluster/tasks")["tasks"][0]["holds"][0]["reason"], "state-not-found");
+    let warning = agent.get("cluster/tasks")["tasks"][0]["holds"][0].take();
+    assert!(warning["reason"] == "state-not-found" && warning["text"].to_string().contains(permission), "{warning}");
 
     deployed(&sandbox, &watching("first", "db"));
     let [problem] = &problems(&api, "state-search-denied")[..] else { panic!("not one problem") };

@@ -29,7 +29,7 @@ use crate::runner::run_context::RunContext;
 enum Pulled {
     /// The task's state, if the backend has one.
     Visible(Option<Vec<u8>>),
-    /// Consul's ACLs may be hiding the state. The error says so.
+    /// Consul's ACLs may be hiding the state. The text names the missing permission.
     Denied(String),
 }
 
@@ -73,7 +73,7 @@ impl<'a> StateSearch<'a> {
             match search::decide(&inputs, &read_results) {
                 (SearchDecision::Read(location), _) => read_results.insert(location, self.read(location).await?),
                 (SearchDecision::Hold(reason), _) => return self.hold(&reason).await,
-                (SearchDecision::Fail(failure), _) => return self.fail(failure).await,
+                (SearchDecision::Fail(failure), _) => return self.fail(failure, &read_results).await,
                 outcome => break outcome,
             };
         };
@@ -322,12 +322,10 @@ impl<'a> StateSearch<'a> {
             .err()
             .filter(|it| source.backend.kind == "consul" && it.contains("403") && it.contains("ermission denied"))
             .map(|_| format!("the Consul token is missing {}", read_permission(consul_path(&source.backend))));
-        let denied =
-            |text: &str| Pulled::Denied(read_error(run, source, location, StepKind::Init, text).message().to_owned());
         if let Some(text) = &denial
             && matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath)
         {
-            return Ok(denied(text));
+            return Ok(Pulled::Denied(text.clone()));
         }
         if let Err(message) = &init {
             let dir = run.dir().to_owned();
@@ -343,7 +341,7 @@ impl<'a> StateSearch<'a> {
             && let Err(message) = self.migrator.run_backend_step(StepKind::WorkspaceSelect, &env).await?
         {
             if message.contains("doesn't exist") || message.contains("does not exist") {
-                return Ok(denial.as_deref().map_or(Pulled::Visible(None), denied));
+                return Ok(denial.map_or(Pulled::Visible(None), Pulled::Denied));
             }
             return Err(step_error(StepKind::WorkspaceSelect, &message));
         }
@@ -391,7 +389,11 @@ impl<'a> StateSearch<'a> {
         }))
     }
 
-    async fn fail(&self, failure: SearchFailure) -> Result<Migration, AttemptError> {
+    async fn fail(
+        &self,
+        failure: SearchFailure,
+        read_results: &BTreeMap<SearchLocation, LocationContents>,
+    ) -> Result<Migration, AttemptError> {
         let start = self.migrator.run.start;
         let error = |location| self.errors.get(&location).cloned().unwrap_or_default();
         Err(match failure {
@@ -400,9 +402,15 @@ impl<'a> StateSearch<'a> {
             }
             // The backend may respond to the next attempt, so the task only gets a warning.
             SearchFailure::RecordedStateUnreadable(location) => {
-                let reason = self.location_mismatch_message("and cannot read the first location");
+                let mut reason = self.location_mismatch_message("and cannot read the first location");
+                let message = if read_results.get(&location) == Some(&LocationContents::Denied) {
+                    reason = format!("{reason}: {}", error(location));
+                    reason.clone()
+                } else {
+                    format!("{}\n\n{reason}", error(location))
+                };
                 self.place_hold(&not_found_message(&start.task, &reason), false).await;
-                AttemptError::Failed(format!("{}\n\n{reason}", error(location)))
+                AttemptError::Failed(message)
             }
             SearchFailure::Unreadable(location) => AttemptError::Failed(error(location)),
             SearchFailure::InOtherCluster => other_cluster_error(self.migrator.run),
