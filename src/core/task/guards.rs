@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::sources::Sources;
-use super::task_state::TaskState;
+use super::task_state::{Moment, TaskState};
 use super::{AcceptedLoss, Obstacle, ObstacleKind};
 use crate::definition::spec::Guards;
 use crate::definition::{TaskSpec, hashed_name};
@@ -25,9 +25,12 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
     }
 }
 
-/// Whether a guard blocked the task at the last scheduling pass, and accepts its current inputs.
-pub(super) fn is_released(task_state: &TaskState, sources: &Sources) -> bool {
-    task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard) && violation(task_state, sources).is_none()
+/// Starts a buffer period if a guard blocked the task at the last scheduling pass, and accepts its current inputs.
+pub(super) fn note_release(task_state: &mut TaskState, sources: &Sources, at: Moment) {
+    let was_blocked = task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard);
+    if was_blocked && !task_state.is_requested() && violation(task_state, sources).is_none() {
+        task_state.record_guard_release(at);
+    }
 }
 
 /// Returns why a task's guards reject its current inputs, whether or not a run is due. Guards are not evaluated while

@@ -66,8 +66,20 @@ pub(super) struct PendingTrigger {
     pub(super) buffer_state: BufferState,
     /// When the first trigger fired.
     pub(super) first_fired_at: Duration,
-    /// Whether one of the triggers altered an input, rather than only the output of a health check, for example.
-    pub(super) alters_inputs: bool,
+    /// The most significant change among the triggers.
+    pub(super) change: ChangeKind,
+}
+
+/// How a change affects a buffer period.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ChangeKind {
+    /// No input changed, as when a health check has new output. This delays nothing else.
+    Noise,
+    /// An input changed.
+    Inputs,
+    /// Enough instances returned for a guard. They return one by one, and a run with the first would remove the others,
+    /// so the success of an upstream task does not end the buffer period.
+    GuardRelease,
 }
 
 impl PendingTrigger {
@@ -395,28 +407,40 @@ impl TaskState {
             }
             pending => {
                 let first_fired_at = pending.as_ref().map_or(at.mono, |pending| pending.first_fired_at);
-                *pending = Some(PendingTrigger { trigger, buffer_state, first_fired_at, alters_inputs: false });
+                *pending = Some(PendingTrigger { trigger, buffer_state, first_fired_at, change: ChangeKind::Noise });
             }
         }
     }
 
     /// Records a trigger for a change in the watched data. A change that alters no input does not extend the buffer
-    /// period of one that does.
-    pub(super) fn add_change(&mut self, trigger: Trigger, buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
-        if alters_inputs || buffer.is_none() || !self.pending.as_ref().is_some_and(|pending| pending.alters_inputs) {
-            self.add_trigger(trigger, buffer, at);
+    /// period of one that does, nor delay a retry or a repeat.
+    pub(super) fn add_change(&mut self, trigger: Trigger, mut buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
+        if !alters_inputs && let Some(buffer) = &mut buffer {
+            if self.pending_change() > ChangeKind::Noise {
+                return;
+            }
+            let next_repeat = self.schedule.next_drift_check.filter(|_| self.definition.spec.repeats());
+            for next_run in self.schedule.next_retry.map(|next| next.mono).into_iter().chain(next_repeat) {
+                buffer.max = buffer.max.min(next_run.saturating_sub(at.mono));
+            }
         }
-        self.pending.iter_mut().for_each(|pending| pending.alters_inputs |= alters_inputs);
+        self.add_trigger(trigger, buffer, at);
+        if alters_inputs && let Some(pending) = &mut self.pending {
+            pending.change = pending.change.max(ChangeKind::Inputs);
+        }
     }
 
-    /// Makes a run that is due wait for a new buffer period, because the change that unblocked it may be the first of
-    /// several.
-    pub(super) fn restart_buffer_period(&mut self, at: Moment) {
-        if let Some(buffer) = self.definition.spec.buffer
-            && let Some(pending @ PendingTrigger { buffer_state: BufferState::Due(_), .. }) = &mut self.pending
-        {
-            pending.buffer_state = BufferState::start(buffer, at);
-            pending.alters_inputs = true;
+    pub(super) fn pending_change(&self) -> ChangeKind {
+        self.pending.as_ref().map_or(ChangeKind::Noise, |pending| pending.change)
+    }
+
+    /// Makes the run that a guard blocked wait for a buffer period, even if it is already due.
+    pub(super) fn record_guard_release(&mut self, at: Moment) {
+        if let Some((pending, buffer)) = self.pending.as_mut().zip(self.definition.spec.buffer) {
+            if let BufferState::Due(_) = pending.buffer_state {
+                pending.buffer_state = BufferState::start(buffer, at);
+            }
+            pending.change = ChangeKind::GuardRelease;
         }
     }
 

@@ -21,7 +21,7 @@ use crate::task::report::RunEvent;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
 use crate::task::task_state::{
-    BufferState, CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, TaskState,
+    BufferState, ChangeKind, CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, TaskState,
 };
 use crate::task::task_states::TaskStates;
 use crate::task::{AcceptedLoss, Level, RunId, SavedHistory, TaskName, TaskOutput, Trigger};
@@ -191,7 +191,7 @@ impl FailoverHandler<'_> {
                 trigger: Trigger::Request,
                 first_fired_at: at.mono,
                 buffer_state: BufferState::Due(at.mono),
-                alters_inputs: false,
+                change: ChangeKind::Noise,
             });
         }
         task_state.last_run.executor = Some(executor.clone());

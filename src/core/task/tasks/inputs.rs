@@ -10,7 +10,7 @@ use crate::definition::{Data, Query, QueryFault, TaskSpec};
 use crate::rollout::ChangedInputs;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::{Sources, Update};
-use crate::task::task_state::{Moment, TaskState};
+use crate::task::task_state::{ChangeKind, Moment, TaskState};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::{MemberInput, Trigger, guards};
 
@@ -68,7 +68,7 @@ impl InputHandler<'_> {
             Update::Changed(before) => Some(before),
         };
         self.mark_one_offs_dirty();
-        let mut affected = self.mark_query_users_dirty(query);
+        let affected = self.mark_query_users_dirty(query);
         for &id in &affected {
             let spec = &self.task_states[id].definition.spec;
             // A chained task is triggered by changes to its chosen instances instead.
@@ -78,12 +78,9 @@ impl InputHandler<'_> {
                 self.record_change(id, trigger, self.sources.alters_inputs(query, before), at);
             }
         }
-        affected.extend(self.update_chain_inputs(ChangeOrigin::Source, at));
+        self.update_chain_inputs(ChangeOrigin::Source, at);
         for id in affected {
-            // Instances return one by one, and a run with the first that satisfy the guard would remove the others.
-            if guards::is_released(&self.task_states[id], self.sources) {
-                self.task_states[id].restart_buffer_period(at);
-            }
+            guards::note_release(&mut self.task_states[id], self.sources, at);
         }
         self.task_states.request_scheduling();
     }
@@ -116,6 +113,10 @@ impl InputHandler<'_> {
             let Some(id) = self.task_states.id_by_name(&change.task) else { continue };
             let task_state = &mut self.task_states[id];
             trigger_in_chain(task_state, &change, origin, at);
+            // A new task's guard only waited for its upstream task.
+            if task_state.history.saved().last_success.baseline().is_some() {
+                guards::note_release(task_state, self.sources, at);
+            }
             if task_state.definition.spec.is_pool()
                 && !self.scheduler.settings.run_all_on_failover
                 && is_watched(task_state, &change)
@@ -208,9 +209,10 @@ fn trigger_in_chain(task_state: &mut TaskState, change: &ChangedInputs, origin: 
         task_state.history.sync_mut().differs_since.get_or_insert(since);
     }
     let spec = &task_state.definition.spec;
-    let buffer = if origin == ChangeOrigin::Source { spec.buffer } else { None };
+    let after_guard = spec.buffer.filter(|_| task_state.pending_change() == ChangeKind::GuardRelease);
+    let buffer = if origin == ChangeOrigin::Source { spec.buffer } else { after_guard };
     if change.is_due {
-        task_state.add_trigger(Trigger::After, None, at);
+        task_state.add_trigger(Trigger::After, after_guard, at);
     } else if is_watched(task_state, change) {
         task_state.add_change(Trigger::Services, buffer, change.alters_inputs, at);
     } else if change.instances_changed && !is_scheduled {

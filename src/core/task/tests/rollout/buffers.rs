@@ -65,6 +65,43 @@ fn the_change_that_releases_a_guard_starts_a_buffer_period() {
 }
 
 #[test]
+fn the_successes_of_an_upstream_task_do_not_end_the_buffer_period_after_a_guard() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[1].buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) });
+    tasks[1].guards.min_instances = Some(2);
+    let mut world = site(tasks, 0);
+    world.register("a:1 b:1 c:1");
+    assert_eq!(world.apply_all(), ["fw a:1 b:1 c:1", "lb a:1 b:1 c:1"]);
+    world.register("");
+    world.pass(30.0);
+    let mut applies = world.apply_all();
+    for instances in ["a:1", "a:1 b:1", "a:1 b:1 c:1"] {
+        world.register(instances);
+        applies.extend(world.apply_all());
+        world.pass(4.0);
+    }
+    world.pass(1.0);
+    applies.extend(world.apply_all());
+    applies.retain(|apply| apply.starts_with("lb"));
+    assert_eq!(applies, ["lb a:1 b:1 c:1"]);
+}
+
+#[test]
+fn a_change_that_alters_no_input_delays_no_retry_or_repeat() {
+    let mut lb = on_services("lb", &["web"]);
+    lb.buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(90) });
+    lb.retry.retries = 0;
+    lb.run.retry_later.enabled = Some(true);
+    lb.run.drift = Some(Drift { every: Duration::from_secs(70), corrects: true });
+    let mut world = site(vec![lb], 0);
+    world.register("a:1");
+    world.end("lb", failure());
+    assert_eq!(world.seconds_of_noise("a:1"), 60);
+    world.apply_all();
+    assert_eq!(world.seconds_of_noise("a:1"), 70);
+}
+
+#[test]
 fn overriding_a_guard_needs_no_buffer_period() {
     let [mut world, _] = balancers(Guards { min_instances: Some(2), max_change_percent: None });
     world.register("a:1");
