@@ -33,7 +33,7 @@ pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
 
 fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
     let is_drift_check = task.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
-    let is_repeat = task.run.as_ref().is_some_and(|run| run.is_repeat);
+    let is_repeat = task.run.as_ref().is_some_and(|run| run.is_repeat) && task.out_of_sync.is_none();
     let is_running = has_leader && matches!(task.activity, Activity::Running(_)) && !is_drift_check && !is_repeat;
     if !task.enabled {
         return if is_running {

@@ -451,6 +451,7 @@ fn drift_line(drift: &DriftBody, now: DateTime<FixedOffset>) -> String {
         .as_ref()
         .map_or_else(String::new, |reason| format!("; the drift check at {checked_at} failed: {reason}"));
     match &drift.found {
+        None if drift.repeated => format!("the command was last repeated at {checked_at}"),
         None if drift.error.is_none() => format!("none at {checked_at}"),
         None => format!("not known{failure_note}"),
         Some(detected) => {

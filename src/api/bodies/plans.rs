@@ -11,6 +11,9 @@ pub struct DriftBody {
     /// When the check finished, RFC 3339.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub checked: String,
+    /// Whether the task is a command. It checks nothing, and `checked` is the time of its last successful repeat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeated: bool,
     /// The detected drift. Null if there is none.
     pub found: Option<DriftSeen>,
     /// Why the check failed. If set, `found` is from the previous check.

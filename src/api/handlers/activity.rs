@@ -21,10 +21,11 @@ use crate::bodies::{
 };
 use crate::task_status;
 
-fn drift_body(drift: &DriftState) -> DriftBody {
+fn drift_body(drift: &DriftState, repeated: bool) -> DriftBody {
     let detected = drift.detected.as_ref();
     DriftBody {
         checked: rfc3339_nanos(drift.checked_at),
+        repeated,
         found: detected.map(|detected| DriftSeen {
             since: rfc3339_nanos(detected.since),
             run: detected.run.to_string(),
@@ -50,6 +51,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
     let stored_task = tasks.revisions.get(&task.name);
     let (runtime_change, plan) =
         (stored_task.and_then(|it| it.record.last_change.as_ref()), tasks.plans.get(&task.name));
+    let is_command = tasks.specs.get(&task.name).is_some_and(|spec| spec.module().is_none());
     let (mut since, mut until, mut reason) = (None, None, None);
     let state = match &task.activity {
         Activity::Idle => "idle",
@@ -102,7 +104,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         events: task.events.iter().map(run_body).collect(),
         changed: runtime_change.map(change_body),
         holds: task.holds.iter().map(hold_body).collect(),
-        drift: task.drift.as_ref().map(drift_body),
+        drift: task.drift.as_ref().map(|drift| drift_body(drift, is_command)),
         candidate: stored_task.and_then(|it| Some(it.desired()?.number).filter(|number| *number != it.record.current)),
         files_rolled_back: stored_task.is_some_and(|task| task.files_are_rolled_back()),
         repository_rolled_back: stored_task.is_some_and(|task| task.repository_is_rolled_back()),

@@ -18,6 +18,7 @@ const CASES: &[(&str, &str, SummaryStatus)] = &[
     ("paused window", "in-sync", InSync),
     ("running", "in-sync drift-check", InSync),
     ("running", "in-sync repeat", InSync),
+    ("running", "repeat", Running),
     ("running", "in-sync applying", Running),
     ("running", "applying", Running),
     ("paused running", "applying", Running),

@@ -43,10 +43,10 @@ function otherObstacles({ name, sync, obstacles = [] }, problems) {
 /** Renders the result of the latest drift check. */
 function drift(task) {
   if (!task.drift) return null;
-  const { found, checked, error } = task.drift;
+  const { found, checked, error, repeated } = task.drift;
   return [
-    h("h2", {}, "Drift ", found ? badge("detected", "failed") : badge("none", "success")),
-    hint("Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
+    h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge("none", "success")),
+    hint(repeated ? "Repeated " : "Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
     error ? errorText(`The last check failed: ${errorSummary(task.drift)}`) : null,
     found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];

@@ -176,6 +176,7 @@ impl<'a> Digest<'a> {
             let progress = task.activity.progress.as_ref().map(tasks::format_progress).unwrap_or_default();
             return Some(match self.status {
                 SummaryStatus::Running => progress.trim_start_matches(", ").to_owned(),
+                SummaryStatus::InSync if task.drift.as_ref().is_some_and(|it| it.repeated) => "repeating".to_owned(),
                 SummaryStatus::InSync => "checking for drift".to_owned(),
                 _ => format!("a run is in progress{progress}"),
             });

@@ -42,7 +42,8 @@ impl TaskSpec {
     /// Whether the task is a command that runs again after a failure although no operator asked for that. Its failure
     /// still needs attention at once, and its retries are not reported.
     pub fn retries_quietly(&self) -> bool {
-        self.module().is_none() && self.run.retry_later.enabled.is_none() && self.retries_later()
+        let is_requested = self.run.retry_later.enabled == Some(true);
+        self.module().is_none() && !is_requested && (self.retries_later() || self.repeats())
     }
 }
 
@@ -50,5 +51,7 @@ impl TaskSpec {
 pub(crate) fn retry_delay(spec: &TaskSpec, failures: u32) -> Option<Duration> {
     let policy = spec.run.retry_later;
     let doublings = failures.checked_sub(1)?.min(31);
-    spec.retries_later().then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap))
+    let backoff = spec.retries_later().then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap));
+    let repeat = spec.run.drift.filter(|_| spec.repeats()).map(|drift| drift.every);
+    backoff.into_iter().chain(repeat).min()
 }

@@ -62,7 +62,9 @@ fn repeats_continue_after_a_failure_but_not_after_a_cancellation() {
     for outcome in [failure(), Outcome::TimedOut("late".to_owned()), Outcome::Success] {
         world.pass(EVERY);
         world.end("lb", outcome.clone());
-        assert_eq!(world.events("lb")[0].result, outcome.result().0);
+        let (event, next_retry) = (&world.events("lb")[0], world.report("lb").next_retry);
+        assert_eq!((event.result, event.trigger.as_str()), (outcome.result().0, "drift"));
+        assert_eq!(next_retry.map(|at| (at - world.now.wall).num_seconds()), event.is_failure().then_some(60));
     }
     assert_eq!(world.notifications, ["failed", "in-sync"]);
     world.pass(EVERY);
