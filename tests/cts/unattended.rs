@@ -209,9 +209,46 @@ fn enabling_a_task_after_an_empty_plan_puts_it_in_sync_unless_something_changed(
     assert!(!sandbox.log().contains("running task"), "nothing is applied");
 
     assert!(agent.interrupt().success());
+    let agent = sandbox.spawn();
+    until("a new leader has nothing to apply either", || sandbox.log().contains("skipping run"));
+
+    assert!(agent.interrupt().success());
     consul.deregister("w1");
     consul.deregister("w2");
     let agent = sandbox.spawn();
     agent.wait_up(1);
     until("the guard has a baseline", || report(&agent, "lb")["sync"]["reason"]["name"] == "guard");
+}
+
+#[test]
+fn an_imported_module_that_misses_a_file_on_the_next_leader_needs_approval() {
+    let consul = consul_with(&["w1"]);
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    site.shape.more = format!("consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\n", consul.address());
+    site.bootstrap();
+    let workstation = Sandbox::new();
+    let rule = workstation.file("rules/ssh", "");
+    let rules = format!("for_each = fileset({}, \"*\")", json!(rule.parent()));
+    let text =
+        format!("variable \"services\" {{ type = any }}\nresource \"terraform_data\" \"rule\" {{\n {rules}\n}}\n");
+    workstation.file("module/main.tf", text);
+    workstation
+        .file("fw.hcl", format!("task {{\n name = \"fw\"\n module = \"./module\"\n enabled = false\n {ON_WEB}\n}}\n"));
+    for words in [
+        "deploy -auto-approve -task-file fw.hcl",
+        "terraform fw -- import module.fw.terraform_data.rule[\"ssh\"] ssh",
+        "enable fw",
+    ] {
+        let mut command = workstation.command(&["task"]);
+        let address = format!("http://{}", site[0].api_client().addr);
+        let output = command.args(words.split(' ')).env("QUORATE_HTTP_ADDR", address).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    fs::remove_file(rule).unwrap();
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    consul.register("web", "w2", "10.0.0.1");
+    site[1].wait_log("the module may read files that are missing on this agent");
+    site.end();
 }

@@ -43,7 +43,7 @@ fn format_causes(run: &RunBody) -> Vec<String> {
     });
     let counts = run.changed.iter().map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
     let omitted_note = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
-    let skipped_note = run.skipped.then(|| "skipped: nothing had changed since the last apply".to_owned());
+    let skipped_note = run.skipped.then(|| "skipped: there was nothing to apply".to_owned());
     counts.chain(cause_lines).chain(omitted_note).chain(skipped_note).collect()
 }
 

@@ -76,6 +76,8 @@ pub(super) struct EmptyPlan {
     pub(super) revision: Option<String>,
     /// A hash of the inputs and the definition.
     pub(super) inputs: Option<Fingerprint>,
+    /// The fingerprint of the run that created the plan.
+    pub(super) fingerprint: Option<Fingerprint>,
     pub(super) expires_at: Duration,
 }
 

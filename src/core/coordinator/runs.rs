@@ -154,7 +154,8 @@ impl Attempt {
             state.clear_cancellation(&self.task);
         }
         if let Some((basis, has_changes)) = self.basis.as_ref().zip(state.term.callers.enabling_plan(self.entry.run)) {
-            super::enabling::record_plan(&self.task, basis, outcome == Outcome::Success && !has_changes, state);
+            let is_empty = outcome == Outcome::Success && !has_changes;
+            super::enabling::record_plan(&self.task, basis, end.fingerprint, is_empty, state);
         }
         self.release_revision(&outcome, state);
         self.record_end(&outcome, end.interrupted, state);

@@ -141,10 +141,14 @@ pub(crate) fn full_inputs_entry(
 ) -> Option<Entry> {
     let event = history.events.front()?;
     let revision = event.revision?;
+    let last_apply = history.attempts.latest.get().map(|it| LastApply::new(event.id, revision, it.clone(), resources));
+    last_apply_entry(task, last_apply.as_ref(), version)
+}
+
+/// Returns the write for the last apply, or its deletion if it is unknown or too large.
+pub(crate) fn last_apply_entry(task: &str, last_apply: Option<&LastApply>, version: &ClusterVersion) -> Option<Entry> {
     let deletion = delete_full_inputs(task, version)?;
-    let Some(inputs) = history.attempts.latest.get() else { return Some(deletion) };
-    let entry = LAST_APPLY.put(task, &LastApply::new(event.id, revision, inputs.clone(), resources));
-    Some(if fits(&entry) { entry } else { deletion })
+    Some(last_apply.map(|it| LAST_APPLY.put(task, it)).filter(fits).unwrap_or(deletion))
 }
 
 /// Returns the write that deletes the last apply's full inputs, if this cluster version stores them.

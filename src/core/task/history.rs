@@ -325,7 +325,7 @@ impl History {
     pub(super) fn record_unneeded(&mut self, event: RunEvent, basis: AttemptBasis) {
         self.saved.attempts.add_run(&event, None);
         self.saved.drift.iter_mut().for_each(|drift| drift.detected = None);
-        self.clear_fingerprint();
+        self.saved.last_success.fingerprint = basis.fingerprint;
         self.record_skipped(event);
         self.confirm_applied(basis);
     }

@@ -55,10 +55,10 @@ use super::task_state::{Moment, TaskState};
 use super::task_states::TaskStates;
 use super::timers::Timers;
 use super::{
-    Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput, Trigger,
+    Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput,
 };
 use crate::cluster::ClusterVersion;
-use crate::definition::TaskSpec;
+use crate::definition::{Fingerprint, TaskSpec};
 use crate::hold::Hold;
 use crate::rollout::{DependencyProgress, Effect, RolloutBlocks};
 use crate::rules::{Rule, Rules};
@@ -306,26 +306,31 @@ impl Tasks {
         Ok(self.requests().queue_one_off(id, spec, run.kind(), Some(run), Some(requested_by), at))
     }
 
-    /// Records a task's current revision and inputs as applied, because a plan for them had no changes. This adds a
-    /// skipped run with the ID `run`. After an unsuccessful run, work may be left that no plan shows, such as the commit
-    /// on a firewall, so the task stays out of sync until it runs.
-    pub(crate) fn record_empty_plan(&mut self, task: &TaskName, run: RunId, requested_by: String, at: Moment) {
+    /// Records a task's current revision and inputs as applied, because a plan for them had no changes. `event` is added
+    /// as a skipped run. Returns `false` after an unsuccessful run: work may be left that no plan shows, such as the
+    /// commit on a firewall, so the task stays out of sync until it runs.
+    pub(crate) fn record_empty_plan(
+        &mut self,
+        task: &TaskName,
+        event: RunEvent,
+        fingerprint: Option<Fingerprint>,
+        at: Moment,
+    ) -> bool {
         let is_settled = |it: &TaskState| {
             it.run.is_none()
                 && !it.history.attempts().has_unknown_effects()
                 && it.history.latest().is_none_or(|event| event.result == RunResult::Success)
         };
-        let Some((id, epoch)) = self.task_states.id_by_name_if(task, is_settled).zip(self.scheduler.lease) else {
-            return;
-        };
+        let Some(id) = self.task_states.id_by_name_if(task, is_settled) else { return false };
         let task_state = &mut self.task_states[id];
         let sync_check = SyncCheck { sources: &self.sources, rules: self.rules };
-        let basis = sync_check.attempt_basis(task_state, &task_state.definition.spec, at);
-        let event = RunEvent::new(run, RunResult::Success, Trigger::Request.as_str(), epoch.0, at.wall);
-        task_state.history.record_unneeded(RunEvent { requested_by: Some(requested_by), ..event }, basis);
-        self.sources.order.begin_attempt(task, run, false);
-        self.sources.order.end_attempt(task, run, Effect::Confirmed);
+        let mut basis = sync_check.attempt_basis(task_state, &task_state.definition.spec, at);
+        basis.fingerprint = fingerprint;
+        self.sources.order.begin_attempt(task, event.id, false);
+        self.sources.order.end_attempt(task, event.id, Effect::Confirmed);
+        task_state.history.record_unneeded(event, basis);
         self.task_states.request_scheduling();
+        true
     }
 
     /// Finishes an attempt whose process exited or failed to start. Call it once for each [`TaskOutput::Start`].

@@ -149,7 +149,8 @@ impl<'a> Attempt<'a> {
         let (start, task, counts_as_run) = (run.start, &run.start.task, self.counts_as_run);
         let hasher = self.hasher(run);
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
-        let applies = start.kind.applies();
+        // An inspection needs one too, because its plan counts as an apply if it is empty and the task is then enabled.
+        let is_hashed = start.kind.applies() || start.kind == RunKind::Inspect;
         let mut known_fingerprint = None;
         if attempt::may_skip(start, run.secrets.is_dynamic()) {
             match run.wait_for(hasher.fingerprint()).await {
@@ -178,9 +179,9 @@ impl<'a> Attempt<'a> {
         if let Some(Some(id)) = revision {
             run.log_message(&format!("revision {id}"));
         }
-        let result = self.journal_and_execute(run, known_fingerprint.is_none() && applies).await;
+        let result = self.journal_and_execute(run, known_fingerprint.is_none() && is_hashed).await;
         // A new revision's modules and provider versions are only known after `init`, so hash again.
-        let known_fingerprint = if applies && revision == Some(None) {
+        let known_fingerprint = if is_hashed && revision == Some(None) {
             Some(Box::pin(hasher.fingerprint()).await)
         } else {
             known_fingerprint
