@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agents import Agent, CheckError, Site, api_task, cluster_version, command_task, until
+from agents import REPEATS, Agent, CheckError, Site, api_task, cluster_version, command_task, until
 from stored import MODULE_PATH, module_task, write_module
 
 #: Settings of the block `cluster` that the first release does not have.
@@ -184,6 +184,19 @@ class Trial:
         require(runs_by_id[cancelled]["outcome"] == "cancelled", "the outcome is kept")
         require(a1.get("/v1/cluster")["details"]["state_encrypted"], "the data is encrypted now")
 
+    def repeats(self) -> None:
+        """A command with `drift` is not stored or run while an agent would take its repeats for read-only checks."""
+        leader = self.mix()
+        file = self.site.dir / "repeats.hcl"
+        file.write_text(f'task {{\n name = "repeats"\n command = ["true"]\n {REPEATS}\n}}\n')
+        deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
+        if self.old_version < 10:
+            refusal = leader.command(*deploy)
+            require(refusal.returncode != 0 and "a1" in refusal.stdout + refusal.stderr, f"it is refused: {refusal}")
+        leader = self.finish_upgrade()
+        require(leader.command(*deploy).returncode == 0, "it is accepted")
+        until("a repeat", lambda: task(leader, "repeats").get("drift"))
+
     def way_back(self) -> None:
         """The steps of docs/upgrading.md, after more deletions than would change the format of the store."""
         self.files = command_task("kept")
@@ -206,7 +219,7 @@ class Trial:
 
 
 def main(old: Path, new: Path, names: list[str]) -> None:
-    for check in (Trial.approval, Trial.delegation, Trial.records, Trial.way_back):
+    for check in (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.way_back):
         if not names or check.__name__ in names:
             with Site(3) as site:
                 check(Trial(site, old, new))
