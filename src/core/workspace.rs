@@ -107,10 +107,14 @@ impl SearchWarnings {
     }
 }
 
+/// What Terraform needs in addition to the permission that shows a state in Consul.
+pub const IMPORT_PERMISSIONS: &str = "To lock and copy a state, it also needs key:write there, and session:write";
+
 /// Tells an operator how to make a task use a state that its runs pass over.
 pub fn adoption_advice(task: &str) -> String {
     format!(
-        "save it with `terraform state pull`, and replace the task's state with `quorate state push -force {task} FILE`"
+        "save it with `terraform state pull`, replace the task's state with `quorate state push -force {task} FILE`, and \
+         run the task. Unless a cluster stores the task's state, first delete that state from its backend"
     )
 }
 

@@ -13,6 +13,9 @@ use crate::retention::{cli, succeeds};
 use crate::state::{KEY, SERVICES, cluster};
 
 const CONSUL_BACKEND: &str = "driver \"terraform\" {\n backend \"consul\" {}\n}\n";
+const WATCH: &str = r#"service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }"#;
+const STATE: &str =
+    r#"key_prefix "consul-terraform-sync/" { policy = "write" } session_prefix "" { policy = "write" }"#;
 
 /// Writes the module `it`, which keeps a file in `device` for each instance.
 fn write_module(sandbox: &CtsSandbox, edition: &str) {
@@ -112,18 +115,47 @@ fn a_reused_name_never_gets_the_copy_that_cts_left() {
     assert_eq!(device(&sandbox), "db-1");
 }
 
-#[test]
-fn a_token_without_kv_access_stops_only_the_task_with_a_recorded_state() {
-    const WATCH: &str = r#"service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }"#;
-    const STATE: &str =
-        r#"key_prefix "consul-terraform-sync/" { policy = "write" } session_prefix "" { policy = "write" }"#;
+/// Starts a Consul that denies by default, and returns a token with the rules of [`set_rules`].
+fn consul_with_acls() -> (Consul, Value) {
     let consul = Consul::start_with(
         "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" } }",
         Some("root"),
     );
-    let policy = consul.put("acl/policy", &json!({"Name": "tasks"}))["ID"].as_str().unwrap().to_owned();
-    let allow = |rules: &str| consul.put(&format!("acl/policy/{policy}"), &json!({"Name": "tasks", "Rules": rules}));
+    consul.put("acl/policy", &json!({"Name": "tasks"}));
     let token = consul.put("acl/token", &json!({"Policies": [{"Name": "tasks"}]}))["SecretID"].take();
+    (consul, token)
+}
+
+fn set_rules(consul: &Consul, rules: &str) {
+    let policy = consul.get("acl/policy/name/tasks")["ID"].as_str().unwrap().to_owned();
+    consul.put(&format!("acl/policy/{policy}"), &json!({"Name": "tasks", "Rules": rules}));
+}
+
+#[test]
+fn a_plan_does_not_hide_a_denied_backend_from_the_first_apply() {
+    const OWN_PATH: &str = r#"key_prefix "network/" { policy = "write" }"#;
+    let (consul, token) = consul_with_acls();
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.more = format!("token = {token}");
+    write_module(&sandbox, "first");
+    set_rules(&consul, &format!("{WATCH} {STATE} {OWN_PATH}"));
+    sandbox.driver = CONSUL_BACKEND.replace("{}", "{ path = \"network/state\" }");
+    let (code, log) = sandbox.start(&watching("edge", "api"), &["-once"]);
+    assert_eq!(code, 0, "{log}");
+
+    sandbox.driver.clear();
+    set_rules(&consul, &format!("{WATCH} {STATE}"));
+    let (_agent, api) = (sandbox.serve(&cluster("")), ApiClient::local(sandbox.port));
+    deployed(&sandbox, &watching("edge", "api"));
+    let [problem] = &problems(&api, "state-search-denied")[..] else { panic!("not one problem") };
+    assert!(problem["text"].to_string().contains("network/state"), "{problem}");
+}
+
+#[test]
+fn a_token_without_kv_access_stops_only_the_task_with_a_recorded_state() {
+    let (consul, token) = consul_with_acls();
+    let allow = |rules: &str| set_rules(&consul, rules);
     for id in ["api-1", "api-2", "db-1"] {
         consul.register(id.split('-').next().unwrap(), id, "10.0.0.1");
     }

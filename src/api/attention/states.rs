@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::hold::{Reason, dismiss_command};
 use quorate_core::state::{StateSummary, UnsavedStateSummary};
+use quorate_core::workspace::IMPORT_PERMISSIONS;
 
 use super::format_names;
 use crate::bodies::{ClusterTasksBody, ProblemBody, Subject};
@@ -45,8 +46,8 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     if let Some(first) = names.first() {
         let text = format!(
             "the Consul token is missing {}, so these tasks started without any Terraform state that CTS or a single \
-             agent left there: {}. Upload such a state with `quorate state push -force TASK FILE`. If there is none, \
-             dismiss this warning, which also covers later tasks",
+             agent left there: {}. {IMPORT_PERMISSIONS}. If a task has already stored a state, replace it with \
+             `quorate state push -force TASK FILE` instead. If there is no state to import, dismiss this warning, which also covers later tasks",
             format_names(&Vec::from_iter(permissions.into_iter().collect_set())),
             format_names(&names)
         );

@@ -62,8 +62,8 @@ impl StateMigration<'_> {
             None => format!("the Consul key {}", self.cts_key()),
         };
         let text = format!(
-            "an earlier Terraform state with this task's name was left in {place}. It is neither used nor deleted. To \
-             use it, {}",
+            "an earlier Terraform state with this task's name was left in {place}. It is neither used nor deleted. If \
+             it is this task's current state, {}",
             adoption_advice(&self.run.start.task)
         );
         self.run.mask().redact_text(&text)

@@ -124,6 +124,14 @@ impl StateMigration<'_> {
         Ok(Migration { origin, needs_push, uses_copy, init_needed: true })
     }
 
+    /// Gives a read-only run an empty state. The directory gets its previous backend back after the run.
+    pub(in crate::runner) async fn use_empty_copy(&self) -> Result<Migration, AttemptError> {
+        let (dir, run) = (self.run.dir().to_owned(), run_name(self.run.start));
+        blocking(move || last_backend::use_state_copy(&dir, &[], &run)).await?;
+        self.run.chown_directory().await?;
+        Ok(Migration { uses_copy: true, init_needed: true, ..Migration::default() })
+    }
+
     /// Detaches a speculative plan from the backend, even if there is no state. Terraform would create a workspace there,
     /// and it writes the state when a plan is interrupted.
     async fn use_copy(&self, content: Option<Vec<u8>>) -> Result<Migration, AttemptError> {

@@ -7,11 +7,11 @@ use quorate_core::hold::{Hold, Reason};
 use quorate_core::state::{StateFile, StateSummary, rename};
 use quorate_core::task::RunKind;
 use quorate_core::workspace::search::{
-    self, BackendDifference, ClusterStorage, LastInit, LocationContents, SearchDecision, SearchFailure,
+    self, BackendDifference, ClusterStorage, Finding, LastInit, LocationContents, SearchDecision, SearchFailure,
     SearchHoldReason, SearchInputs, SearchLocation,
 };
 use quorate_core::workspace::usage::Claim;
-use quorate_core::workspace::{BackendAccess, Workspace};
+use quorate_core::workspace::{BackendAccess, IMPORT_PERMISSIONS, Workspace};
 use quorate_terraform::location::TASK_PLACEHOLDER;
 use quorate_terraform::{
     Backend, DefaultBackend, SelectedBackend, StepKind, backend, backend_http, is_key_name_rejected, last_backend,
@@ -78,7 +78,8 @@ impl<'a> StateSearch<'a> {
             };
         };
         record.update(|record| *record = updated_record);
-        self.migrator.report(&search::findings(&inputs, &read_results), self.previous_backend.as_ref());
+        let findings = search::findings(&inputs, &read_results);
+        self.migrator.report(&findings, self.previous_backend.as_ref());
         let run_backend = inputs.run_backend;
         // Claim before copying, or two tasks could move their states to the same URL.
         if self.migrator.run.start.writes_state()
@@ -104,6 +105,12 @@ impl<'a> StateSearch<'a> {
             _ if self.migrator.run.start.is_speculative() => {
                 let content = Box::pin(self.read_current_backend()).await?;
                 self.migrator.migrate(content.map(|content| (content, SearchLocation::RunBackend))).await
+            }
+            // Only the directory knows that backend, and a read-only run cannot record the denial for the next apply.
+            _ if findings.contains(&Finding::Denied(SearchLocation::Directory))
+                && !self.migrator.run.start.writes_state() =>
+            {
+                self.migrator.use_empty_copy().await
             }
             SearchDecision::Use if !self.has_changed_directory => Ok(Migration::default()),
             _ => self.migrator.migrate(None).await,
@@ -321,7 +328,12 @@ impl<'a> StateSearch<'a> {
             .as_ref()
             .err()
             .filter(|it| source.backend.kind == "consul" && it.contains("403") && it.contains("ermission denied"))
-            .map(|_| format!("the Consul token is missing {}", read_permission(consul_path(&source.backend))));
+            .map(|_| {
+                format!(
+                    "the Consul token is missing {}. {IMPORT_PERMISSIONS}",
+                    read_permission(consul_path(&source.backend))
+                )
+            });
         if let Some(text) = &denial
             && matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath)
         {
@@ -468,7 +480,7 @@ fn old_copy_message(task: &str, backend: &BackendAccess) -> String {
     format!(
         "the state of {task} was destroyed, deleted or moved, but {backend} has a state with that name and with \
          resources. If it is an old copy, a run could destroy resources that another task now manages: remove it from \
-         that backend. Otherwise, verify that it is the task's current state"
+         that backend before you dismiss this hold. Otherwise, the dismissal makes it the task's state"
     )
 }
 
