@@ -109,6 +109,12 @@ pub enum Feature {
     EmptyStates,
     /// A task is held because a Terraform action cannot be repeated.
     ActionHolds,
+    /// A command receives the added and removed instances.
+    InstanceChanges,
+    /// A query adds Consul's weights to its instances.
+    Weights,
+    /// A module applies a change without refreshing its resources.
+    SkippedRefresh,
 }
 
 impl Feature {
@@ -143,7 +149,13 @@ impl Feature {
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
             Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
-            Self::Repeats | Self::AppliedResources | Self::EmptyStates | Self::ActionHolds => 10,
+            Self::Repeats
+            | Self::AppliedResources
+            | Self::EmptyStates
+            | Self::ActionHolds
+            | Self::InstanceChanges
+            | Self::Weights
+            | Self::SkippedRefresh => 10,
         }
     }
 
@@ -163,6 +175,9 @@ impl Feature {
             Self::KilledListeners => "the killed listeners of delegated runs",
             Self::AppliedResources => "the applied resources of delegated runs",
             Self::Repeats => "`drift` in a task with a `command`",
+            Self::InstanceChanges => "`changes = true`",
+            Self::Weights => "`weights = true`",
+            Self::SkippedRefresh => "`refresh = false`",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",

@@ -73,6 +73,26 @@ fn a_command_gets_a_warning_only_for_settings_without_effect() {
 }
 
 #[test]
+fn changes_weights_and_refresh_are_rejected_where_they_cannot_work() {
+    let (command, module) = ("command = [\"a\"]", "module = \"a/b/c\"");
+    let services = |more: &str| format!("condition \"services\" {{ names = [\"web\"] {more} }}");
+    for (work, setting, condition, error) in [
+        (module, "changes = true", services(""), "`changes` needs a task with a `command`"),
+        (command, "changes = true", String::new(), "`changes` needs a `services` input"),
+        (command, "changes = true", services("use_as_module_input = false"), "`changes` needs a `services` input"),
+        (command, "refresh = false", services(""), "`refresh` needs a task with a `module`"),
+        (command, "", services("inventory = \"cmdb\" weights = true"), "`weights` is for Consul"),
+    ] {
+        let findings = bad(&task(&format!("{work}\n {setting}\n {condition}")));
+        assert!(findings.concat().contains(error), "{findings:?}");
+    }
+    let with = |settings: &str| good(&task(&format!("{module}\n {settings}")));
+    assert_eq!(with(&format!("changes = false refresh = true {}", services("weights = false"))), with(&services("")));
+    let warnings = with("run_env { set { TF_CLI_ARGS_apply = \"-refresh=false\" } }").metadata.warnings;
+    assert!(format!("{warnings:?}").contains("set `refresh = false` in the task"), "{warnings:?}");
+}
+
+#[test]
 fn the_documented_default_is_the_default() {
     let documented = good(DEFAULT);
     assert_eq!(documented.metadata.warnings, Vec::new());

@@ -25,7 +25,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::order::{ChangedInputs, DeferredChanges, RolloutOrder};
+pub use self::order::{ChangedInputs, ChangedInstance, DeferredChanges, InstanceChanges, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
 pub use self::progress::{DependencyProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};

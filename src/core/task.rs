@@ -11,6 +11,7 @@
 //! | [`holds`] | restrictions that the coordinator has placed on tasks |
 //! | [`gate`] | all obstacles of a task |
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
+//! | [`incremental`] | which runs apply only a difference |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`scheduler`] | which ready task starts, and where |
 //! | [`tasks`] | owns these parts, with one read-only view and one handler per kind of input |
@@ -39,6 +40,7 @@ mod gate;
 mod guards;
 mod history;
 mod holds;
+mod incremental;
 mod input_changes;
 mod list;
 mod log_limits;

@@ -136,6 +136,15 @@ impl Step {
             *argument = format!("-parallelism={parallelism}").into();
         }
     }
+
+    /// Makes the step plan from the state, without reading the resources. Terraform rejects that for an action.
+    pub fn skip_refresh(&mut self) {
+        if !self.argv.iter().any(|argument| argument.as_encoded_bytes().starts_with(b"-invoke="))
+            && let Some(argument) = self.argv.iter_mut().find(|argument| *argument == "-refresh=true")
+        {
+            *argument = "-refresh=false".into();
+        }
+    }
 }
 
 /// Builds a step's command line. `plan` prints human-readable text for the API. `apply` prints JSON if supported.

@@ -15,7 +15,7 @@ use super::{FakeApi, code, stderr};
 
 /// Tasks that together set every key to a value other than its default. Durations are written as the API shows them.
 fn samples() -> Vec<Value> {
-    let services = json!({"names": ["web"], "datacenter": "dc1", "filter": "Service.Port == 80",
+    let services = json!({"names": ["web"], "datacenter": "dc1", "filter": "Service.Port == 80", "weights": true,
         "cts_user_defined_meta": {"zone": "a"}});
     let inventory = json!({"inventory": "cmdb", "regexp": "^web"});
     let kv = json!({"path": "mode", "recurse": true, "datacenter": "dc1"});
@@ -23,7 +23,7 @@ fn samples() -> Vec<Value> {
     let only_triggers = |body: &Value| with(body.clone(), "use_as_module_input", json!(false));
     let modules = [
         json!({"name": "first", "module": REMOTE_MODULE, "outputs": true, "version": "1.2.3", "parallelism": 3,
-            "providers": ["terraform"], "variables": {"port": "80"}, "ignore_data_sources": true,
+            "providers": ["terraform"], "variables": {"port": "80"}, "ignore_data_sources": true, "refresh": false,
             "drift": {"every": "1h", "action": "correct"}, "policy": {"lost_apply": "hold"}}),
         json!({"name": "reviewed", "module": REMOTE_MODULE, "approval": "destroy", "enabled": false,
             "variable_files": ["port.tfvars"], "sensitive_variables": ["port"]}),
@@ -35,7 +35,7 @@ fn samples() -> Vec<Value> {
             "policy": {"retries": 7, "base": "3s", "cap": "9s", "park_after": 4, "park_base": "11s", "park_cap": "9h",
                 "retry_later": true, "retry_later_base": "13s", "retry_later_cap": "8h", "revoke_secrets": true}}),
         json!({"name": "chained", "after": ["first"], "remove_within": "30s", "min_instances": 1,
-            "max_change_percent": 30, "buffer_period": {"min": "1s", "max": "7s"},
+            "changes": true, "max_change_percent": 30, "buffer_period": {"min": "1s", "max": "7s"},
             "condition": {"services": services}, "module_input": {"outputs": {"tasks": ["first"]}}}),
         json!({"name": "inventory", "buffer_period": {"enabled": false},
             "condition": {"services": only_triggers(&inventory)}, "module_input": {"consul-kv": kv, "members": {}}}),

@@ -94,7 +94,7 @@ async fn invalid_queries_fail_with_the_consul_error_message() {
     let consul = WatchedConsul::start();
     let of = |datacenter: &str, namespace: &str, filter: &str| {
         let [datacenter, namespace, filter] = [datacenter, namespace, filter].map(ToOwned::to_owned);
-        ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter })
+        ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter, weights: false })
     };
     let cases = [
         (of("nowhere", "", ""), "Unexpected response code: 500 (No path to datacenter)"),

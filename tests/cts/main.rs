@@ -20,6 +20,7 @@ mod encryption;
 mod failover;
 mod getting_started;
 mod guards;
+mod incremental;
 mod key_names;
 mod kv;
 mod limits;

@@ -15,8 +15,8 @@
 //! - `files` gives each run its revision, `revisions` changes and checks revisions, and `stories` distributes
 //!   configuration files step by step.
 //! - `events` and `sync` check what leaders report, and `advice` checks that their suggested commands work.
-//! - `devices` has tasks with ordering, a target and a window. `deployments` compares each apply with the reviewed
-//!   plan.
+//! - `devices` has tasks with ordering, a target, a window and `changes`. `deployments` compares each apply with the
+//!   reviewed plan.
 //! - `blips` has network outages, paused machines and recovery time bounds.
 //! - `unattended` has devices that fail and must become right without an operator.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
@@ -276,6 +276,7 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
         (site, Some(Rule::AdditionsForward), "order"),
         (site, Some(Rule::RemovalsBackward), "order"),
         (site, Some(Rule::ProgressOutlivesLeader), "order"),
+        (Scenario::DEVICES_DELEGATED, Some(Rule::ProgressOutlivesLeader), "changes"),
         (site, Some(Rule::TargetOutlivesLeader), "interval"),
         (Scenario::DEVICES_DELEGATED, Some(Rule::TargetOutlivesLeader), "target"),
         (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, None, "window"),

@@ -185,14 +185,21 @@ class Trial:
         require(a1.get("/v1/cluster")["details"]["state_encrypted"], "the data is encrypted now")
 
     def repeats(self) -> None:
-        """A command with `drift` is not stored or run while an agent would take its repeats for read-only checks."""
+        """A task is not stored or run while an agent would ignore a setting, or take its repeats for drift checks."""
         leader = self.mix()
         file = self.site.dir / "repeats.hcl"
-        file.write_text(f'task {{\n name = "repeats"\n command = ["true"]\n {REPEATS}\n}}\n')
         deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
-        if self.old_version < 10:
-            refusal = leader.command(*deploy)
-            require(refusal.returncode != 0 and "a1" in refusal.stdout + refusal.stderr, f"it is refused: {refusal}")
+        for settings, key in (
+            ('command = ["true"]\n changes = true\n condition "services" { names = ["web"] }', "`changes"),
+            ('command = ["true"]\n condition "services" { names = ["web"] weights = true }', "`weights"),
+            ('module = "example/pool/null"\n refresh = false', "`refresh"),
+            (f'command = ["true"]\n {REPEATS}', "`drift"),
+        ):
+            file.write_text(f'task {{\n name = "repeats"\n {settings}\n}}\n')
+            if self.old_version < 10:
+                refusal = leader.command(*deploy)
+                said = refusal.stdout + refusal.stderr
+                require(refusal.returncode != 0 and "a1" in said and key in said, f"it is refused: {refusal}")
         leader = self.finish_upgrade()
         require(leader.command(*deploy).returncode == 0, "it is accepted")
         until("a repeat", lambda: task(leader, "repeats").get("drift"))

@@ -122,6 +122,10 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
             problems.add(diagnostic.at(&value.key, "remove it").help(help));
         }
     }
+    if let Some(weights) = raw.weights.as_ref().filter(|it| it.value) {
+        let diagnostic = Diagnostic::error("`weights` is for Consul, and cannot be used with `inventory`");
+        problems.add(diagnostic.at(&weights.key, "remove it").help("set `weight` in the `meta` of each instance"));
+    }
     let services = match &raw.names {
         Some(names) => Selector::Names(names.value.iter().map(|name| name.value.clone()).collect_set()),
         None => Selector::Regexp(super::query::text(raw.regexp.as_ref())),

@@ -60,6 +60,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
         }
     }
     let filter = text(raw.filter.as_ref());
+    let weights = raw.weights.as_ref().is_some_and(|it| it.value);
     let consul_services = match (&raw.names, &raw.regexp) {
         (Some(names), Some(regexp)) => {
             let message = "regexp and names fields cannot both be configured";
@@ -83,6 +84,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
                     datacenter: datacenter.clone(),
                     namespace: namespace.clone(),
                     filter: filter.clone(),
+                    weights,
                 },
                 meta: meta.clone(),
             };
@@ -90,7 +92,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
         }
         (None, Some(regexp)) => {
             check_regexp(regexp, problems);
-            let query = RegexpQuery { regexp: regexp.value.clone(), datacenter, namespace, filter };
+            let query = RegexpQuery { regexp: regexp.value.clone(), datacenter, namespace, filter, weights };
             Some(Services::Regexp { query, meta })
         }
         (None, None) => {

@@ -154,7 +154,7 @@ pub(super) fn warn_ignored_cli_args(
     let has_modules = tasks.iter().any(|task| task.module().is_some());
     for name in config_context.env.keys().filter(|name| has_modules && name.starts_with("TF_CLI_ARGS")) {
         let warning = Diagnostic::warning(format!("{name} in the agent's environment is not passed to Terraform"));
-        problems.add(warning.help("set `parallelism` in the task, and other flags in its `run_env.set`"));
+        problems.add(warning.help("set `parallelism` and `refresh` in the task, and other flags in its `run_env.set`"));
     }
 }
 

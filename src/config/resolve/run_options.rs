@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{
-    Approval, Condition, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, Work,
+    Approval, Condition, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, TaskSpec, Work,
 };
 use quorate_terraform::template::is_template_variable;
 
@@ -24,6 +24,8 @@ const MEMORY_MIN: u64 = 8 << 20;
 const DRIFT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Variables that the agent sets for every run.
 const RESERVED_VARIABLES: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
+/// Terraform flags that the agent passes itself, each with the task setting that replaces it.
+const OVERRIDDEN_FLAGS: [(&str, &str); 2] = [("-parallelism", "parallelism"), ("-refresh=false", "refresh = false")];
 
 /// Resolves a task's run options. `work` is the task's module or command.
 pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems: &mut Diagnostics) -> RunOptions {
@@ -40,6 +42,8 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         holds_lost_apply: holds_lost_apply(task, work, problems),
         applies_unchanged: applies_unchanged(task, work, problems),
         ignores_data_sources: task.ignore_data_sources.as_ref().is_some_and(|it| it.value),
+        lists_changes: task.changes.as_ref().is_some_and(|it| it.value),
+        skips_refresh: task.refresh.as_ref().is_some_and(|it| !it.value),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
         ..RunOptions::default()
     }
@@ -70,6 +74,27 @@ fn applies_unchanged(task: &RawTask, work: &Work, problems: &mut Diagnostics) ->
         problems.add(warning.at(&raw.key, "every trigger runs a command").help(help));
     }
     !raw.value
+}
+
+/// Rejects `changes` and `refresh` in a task that cannot use them.
+pub(super) fn check_incremental(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
+    if let Some(changes) = task.changes.as_ref().filter(|_| spec.run.lists_changes) {
+        if spec.module().is_some() {
+            let diagnostic = Diagnostic::error("`changes` needs a task with a `command`");
+            let help = "remove it: Terraform finds the changes by comparing `services` with its state";
+            problems.add(diagnostic.at(&changes.key, "this task runs a module").help(help));
+        } else if spec.input_service_queries().is_empty() {
+            let diagnostic = Diagnostic::error("`changes` needs a `services` input");
+            let help =
+                "add `condition \"services\"` without `use_as_module_input = false`, or `module_input \"services\"`";
+            problems.add(diagnostic.at(&changes.key, "the command receives no instances").help(help));
+        }
+    }
+    if let Some(refresh) = task.refresh.as_ref().filter(|_| spec.run.skips_refresh && spec.module().is_none()) {
+        let diagnostic = Diagnostic::error("`refresh` needs a task with a `module`");
+        let help = "remove it. To give a command only the instances that changed, set `changes = true`";
+        problems.add(diagnostic.at(&refresh.key, "this task runs a command").help(help));
+    }
 }
 
 /// Resolves a task's `drift` block. A command cannot detect drift, but can correct it by running again.
@@ -183,12 +208,12 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Diagnosti
         } else if !is_valid_name || value.value.contains('\0') {
             let message = format!("{name:?} cannot be set as an environment variable");
             problems.add(Diagnostic::error(message).at(&value.key, "expected NAME = \"value\""));
-        } else if name.starts_with("TF_CLI_ARGS") && value.value.contains("-parallelism") {
-            let warning =
-                Diagnostic::warning(format!("-parallelism in {name} has no effect on a task with a `module`"));
-            problems.add(
-                warning.at(&value.key, "the agent's own flag takes precedence").help("set `parallelism` in the task"),
-            );
+        } else if name.starts_with("TF_CLI_ARGS") {
+            for (flag, key) in OVERRIDDEN_FLAGS.iter().filter(|(flag, _)| value.value.contains(flag)) {
+                let warning = Diagnostic::warning(format!("{flag} in {name} has no effect on a task with a `module`"));
+                let help = format!("set `{key}` in the task");
+                problems.add(warning.at(&value.key, "the agent's own flag takes precedence").help(help));
+            }
         }
     }
     let set = set.map(|(name, value)| (name.clone(), value.value.clone())).collect_map();

@@ -124,6 +124,7 @@ pub(crate) fn resolve_task(
         work,
     };
     policy::check_unused_backoff(task, &spec, problems);
+    run_options::check_incremental(task, &spec, problems);
     spec
 }
 

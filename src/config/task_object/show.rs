@@ -66,6 +66,8 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         warn_behind,
         applies_unchanged,
         ignores_data_sources,
+        lists_changes,
+        skips_refresh,
         inherited: _,
         quoted: _,
         env: _,
@@ -109,6 +111,8 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
             "warn_behind": warn_behind.map(duration::show),
             "skip_unchanged": applies_unchanged.then_some(false),
             "ignore_data_sources": ignores_data_sources.then_some(true),
+            "changes": lists_changes.then_some(true),
+            "refresh": skips_refresh.then_some(false),
             "drift": drift,
             "policy": (!policy.is_empty()).then_some(policy),
         }),
@@ -188,7 +192,7 @@ fn input(input: &ModuleInput) -> (String, Value) {
 /// Converts a services query to JSON. If the services have different options (from deprecated `service` blocks), only
 /// their names are included.
 fn services(services: &Services) -> Value {
-    match services {
+    let mut body = match services {
         Services::Names(named_services) => {
             let names: Vec<&str> = named_services.iter().map(|it| it.query.name.as_str()).collect();
             let options = |i: usize| {
@@ -220,7 +224,11 @@ fn services(services: &Services) -> Value {
             body["cts_user_defined_meta"] = json!(meta);
             body
         }
+    };
+    if services.has_weights() {
+        body["weights"] = true.into();
     }
+    body
 }
 
 fn kv(kv: &KvQuery) -> Value {

@@ -298,10 +298,11 @@ impl<'a> Context<'a> {
     pub(super) fn inputs(&self, task: &TaskName) -> Result<InputsView, ChangeError> {
         let spec = self.task(task)?;
         let inputs = self.state.tasks.view().inputs_for(&spec);
+        let changes = self.state.tasks.view().instance_changes(task);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsView {
             missing: missing.map(|query| query.to_string()).collect(),
-            inputs: inputs.redacted().document(&spec).to_map(),
+            inputs: inputs.redacted().document(&spec).with_changes(changes.as_ref()).to_map(),
         })
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Query;
+use crate::extensible::is_default;
 
 /// One query to Consul.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -49,6 +50,9 @@ pub struct ServiceQuery {
     pub namespace: String,
     /// Optional Consul filter expression. Only passing instances are requested unless it contains `Checks.Status`.
     pub filter: String,
+    /// Whether each instance gets its weight as `meta.weight`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub weights: bool,
 }
 
 /// The instances of all services whose names match.
@@ -62,6 +66,9 @@ pub struct RegexpQuery {
     pub namespace: String,
     /// Optional Consul filter expression. Only passing instances are requested, regardless of the filter.
     pub filter: String,
+    /// Whether each instance gets its weight as `meta.weight`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub weights: bool,
 }
 
 /// Service names and tags: `/v1/catalog/services`.

@@ -73,6 +73,12 @@ pub struct RunOptions {
     /// Whether runs with unchanged inputs are skipped even if the module has a remote data source.
     #[serde(skip_serializing_if = "is_false")]
     pub ignores_data_sources: bool,
+    /// Whether a command's input also lists the instances to add and to remove.
+    #[serde(skip_serializing_if = "is_false")]
+    pub lists_changes: bool,
+    /// Whether a module applies an ordinary change without reading its resources first.
+    #[serde(skip_serializing_if = "is_false")]
+    pub skips_refresh: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

@@ -145,6 +145,16 @@ impl TaskSpec {
         }))
     }
 
+    /// Returns the queries for the `services` input, each with the `cts_user_defined_meta` for its instances.
+    pub fn input_service_queries(&self) -> Vec<(Query, &BTreeMap<String, String>)> {
+        let blocks = super::run_data::input_blocks(self).into_iter().filter(|block| block.rendered);
+        let services = blocks.filter_map(|block| match block.data {
+            super::run_data::InputData::Services(services) => Some(services),
+            _ => None,
+        });
+        services.flat_map(Services::queries_with_meta).collect()
+    }
+
     /// The task's queries to inventories.
     pub fn inventory_queries(&self) -> impl Iterator<Item = &InventoryQuery> {
         self.services().filter_map(|services| match services {
@@ -338,6 +348,15 @@ pub struct NamedService {
 impl Services {
     fn spans_datacenters(&self) -> bool {
         matches!(self, Self::Names(services) if services.iter().any(|it| it.query.datacenter != services[0].query.datacenter))
+    }
+
+    /// Whether the instances get Consul's weights.
+    pub fn has_weights(&self) -> bool {
+        match self {
+            Self::Names(services) => services.iter().any(|it| it.query.weights),
+            Self::Regexp { query, .. } => query.weights,
+            Self::Inventory { .. } => false,
+        }
     }
 
     /// Returns one query per named Consul service, or a single query for a regexp or inventory.

@@ -5,7 +5,7 @@
 //! (`choice.rs`). This only affects the choice of inputs, so no task waits for another task's run to finish.
 //!
 //! Pools are tracked here even outside of a chain, because they need the same record of applied instances
-//! (`fallback.rs`).
+//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`).
 //!
 //! # Invariant
 //!
@@ -13,6 +13,7 @@
 //! The exceptions are an expired `remove_within`, and an old address that `min_instances` prevents the later task from
 //! dropping.
 
+mod changes;
 mod choice;
 mod fallback;
 mod position;
@@ -24,6 +25,7 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 
+pub use self::changes::{ChangedInstance, InstanceChanges};
 pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
 pub(super) use self::fallback::RESPONSE_TIMEOUT;

@@ -1,4 +1,4 @@
-//! What a pool or chained task has applied, stored in the register `progress/<task>`.
+//! What a pool, a chained task or a task with `changes` has applied, stored in the register `progress/<task>`.
 //!
 //! An unsuccessful apply may have made any subset of its changes. An instance is therefore *certain* if it was in the
 //! last successful apply and in every apply since, and *possible* if it was in any of them.
@@ -168,6 +168,10 @@ impl DependencyProgress {
         self.end_attempt(Effect::Partial);
         self.save_last_applied();
         self.provenance = Provenance::Restored;
+        self.clear_certain();
+    }
+
+    pub(super) fn clear_certain(&mut self) {
         self.certain = IdSet::default();
     }
 

@@ -13,12 +13,23 @@ use super::output::Inputs;
 use crate::definition::run_data::{InputData, InputVariable, merge};
 use crate::definition::spec::Services;
 use crate::definition::{Data, Instance, Query};
+use crate::rollout::{ChangedInstance, InstanceChanges};
 
 /// A JSON object, with its fields in order.
 #[derive(Debug)]
 pub struct InputsDocument<'a>(pub(super) Vec<(&'static str, Field<'a>)>);
 
-impl InputsDocument<'_> {
+impl<'a> InputsDocument<'a> {
+    /// Appends the lists `added` and `removed`, for a task that has them.
+    #[must_use]
+    pub(crate) fn with_changes(mut self, changes: Option<&'a InstanceChanges>) -> Self {
+        let list = |entries: &'a [ChangedInstance]| {
+            Field::Instances(entries.iter().map(|it| Service { instance: &it.instance, meta: &it.user_meta }).collect())
+        };
+        self.0.extend(changes.into_iter().flat_map(|it| [("added", list(&it.added)), ("removed", list(&it.removed))]));
+        self
+    }
+
     /// Serializes the document as JSON.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
@@ -43,6 +54,7 @@ pub(super) enum Field<'a> {
     Text(String),
     Number(u64),
     Members(&'a Value),
+    Instances(Vec<Service<'a>>),
     Outputs(BTreeMap<&'a str, &'a BTreeMap<String, Value>>),
     #[serde(serialize_with = "serialize_in_order")]
     Entries(Vec<(String, EntryValue<'a>)>),

@@ -221,9 +221,9 @@ impl History {
         self.record_drift(DriftState::after_check(None, Ok(None), run, at));
     }
 
-    /// Returns when the last run, drift check or repeat finished. A skipped run does not count.
-    pub(super) fn idle_since(&self) -> DateTime<Local> {
-        let finished_at = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
+    /// Returns when the last drift check, repeat or run that `counts` finished.
+    pub(super) fn idle_since(&self, counts: impl Fn(&RunEvent) -> bool) -> DateTime<Local> {
+        let finished_at = self.saved.events.iter().find(|event| counts(event)).map(|event| event.end_time);
         finished_at.max(self.saved.drift.as_ref().map(|drift| drift.checked_at)).unwrap_or_default()
     }
 

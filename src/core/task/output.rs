@@ -17,7 +17,7 @@ use crate::definition::fingerprint::Fingerprint;
 use crate::definition::run_data::{InputData, input_blocks, variables};
 use crate::definition::spec::TaskSpec;
 use crate::definition::{Data, Query};
-use crate::rollout::{Outputs, OutputsByTask};
+use crate::rollout::{InstanceChanges, Outputs, OutputsByTask};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
 use crate::workspace::Workspace;
@@ -87,6 +87,10 @@ pub struct StartAttempt {
     pub spec: Arc<TaskSpec>,
     /// The inputs for the attempt.
     pub inputs: Inputs,
+    /// The instances to add and remove, for a task with `changes`. They are not part of the fingerprint.
+    pub instance_changes: Option<Arc<InstanceChanges>>,
+    /// Whether Terraform plans from its state, without reading the resources.
+    pub skips_refresh: bool,
     /// If the run has exactly this fingerprint, skip it and return [`Outcome::Unchanged`]. For a drift check, this is
     /// the latest run's fingerprint, so that input changes are not mistaken for drift.
     pub skip_if_fingerprint: Option<Fingerprint>,
@@ -126,7 +130,7 @@ pub struct TriggerTimes {
 
 impl StartAttempt {
     /// Returns the input for a command: a JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
-    /// scheduled run, and the fields of [`Inputs::document`].
+    /// scheduled run, the fields of [`Inputs::document`], and `added` and `removed` for a task with `changes`.
     pub fn document(&self) -> InputsDocument<'_> {
         let mut fields = vec![
             ("task", Field::Text(self.task.to_string())),
@@ -136,7 +140,7 @@ impl StartAttempt {
         ];
         fields.extend(self.scheduled_time().map(|time| ("scheduled_time", Field::Text(time))));
         fields.extend(self.inputs.document(&self.spec).0);
-        InputsDocument(fields)
+        InputsDocument(fields).with_changes(self.instance_changes.as_deref())
     }
 
     /// Whether the run executes alongside its task, and so must not modify the task's directory, Terraform state or
@@ -156,10 +160,9 @@ impl StartAttempt {
     }
 
     /// Whether a command that was signaled to stop, and exited with this status within its grace period, is considered
-    /// successful. Only a scheduled command's status is trusted. Others run again, because repeating them with the
-    /// latest inputs is harmless.
+    /// successful.
     pub fn is_success_after_stop(&self, status: i32, rules: Rules) -> bool {
-        status == 0 && self.spec.runs_only_on_schedule() && rules.is_enabled(Rule::SuccessWithinGrace)
+        status == 0 && self.trusts_status_after_stop() && rules.is_enabled(Rule::SuccessWithinGrace)
     }
 
     /// Returns the run's start time: `now`, but no earlier than the run's scheduled time.
@@ -169,7 +172,13 @@ impl StartAttempt {
 
     /// Whether the agent notifies the voters that this run succeeded if it cannot write the result to the store.
     pub fn reports_late_success(&self, rules: Rules) -> bool {
-        self.kind.applies() && self.spec.runs_only_on_schedule() && rules.is_enabled(Rule::LateSuccess)
+        self.kind.applies() && self.trusts_status_after_stop() && rules.is_enabled(Rule::LateSuccess)
+    }
+
+    /// Only a scheduled command's status is trusted after a signal. Others run again, because repeating them with the
+    /// latest inputs is harmless. So does one with `changes`, because a shell trap would otherwise lose its removals.
+    fn trusts_status_after_stop(&self) -> bool {
+        self.spec.runs_only_on_schedule() && !self.spec.run.lists_changes
     }
 }
 
@@ -413,6 +422,8 @@ mod tests {
             attempt: 0,
             spec: Arc::new(TaskSpec { inputs: vec![ModuleInput::Members], ..command("render") }),
             inputs: Inputs::default(),
+            instance_changes: None,
+            skips_refresh: false,
             skip_if_fingerprint: None,
             executor: None,
             executor_options: ExecutorOptions::default(),

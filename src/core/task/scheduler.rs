@@ -4,6 +4,7 @@
 //! agent's `max_parallel` processes, member capacity, and targets. The [`gate`](super::gate) decides whether a task is
 //! ready.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::{Epoch, MemberId};
@@ -15,11 +16,14 @@ use super::input_changes::AttemptInputs;
 use super::sources::Sources;
 use super::task_state::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
-use super::{Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, skip};
+use super::{
+    Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, incremental,
+    skip,
+};
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::TaskSpec;
-use crate::definition::spec::{Condition, Retry};
+use crate::definition::spec::{Condition, Retry, Services};
 use crate::rollout::{RolloutBlocks, Targets, WaitingSince};
 
 /// Settings of the scheduler.
@@ -66,6 +70,9 @@ pub(crate) fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Featu
         (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
         (spec.inventory_queries().next().is_some(), Feature::Inventory),
         (spec.repeats(), Feature::Repeats),
+        (spec.run.lists_changes, Feature::InstanceChanges),
+        (spec.services().any(Services::has_weights), Feature::Weights),
+        (spec.run.skips_refresh, Feature::SkippedRefresh),
     ];
     features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
 }
@@ -240,6 +247,9 @@ impl Scheduler {
         let run_inputs = AttemptInputs { spec: spec.clone(), inputs: inputs.clone() };
         task_state.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
         let run = task_state.run.as_ref()?;
+        let instance_changes = sources.instance_changes(task_state).filter(|_| run.kind.applies()).map(Arc::new);
+        // The fingerprint does not cover the lists.
+        let may_skip = instance_changes.as_ref().is_none_or(|changes| changes.is_empty());
         Some(StartAttempt {
             task: spec.name.clone(),
             run_name: task_state.name().clone(),
@@ -253,7 +263,9 @@ impl Scheduler {
             attempt: run.attempt.number,
             spec,
             inputs,
-            skip_if_fingerprint: skip::fingerprint(task_state, &sources.order, self.settings),
+            instance_changes,
+            skips_refresh: incremental::skips_refresh(task_state, epoch),
+            skip_if_fingerprint: skip::fingerprint(task_state, &sources.order, self.settings).filter(|_| may_skip),
             executor,
             executor_options: ExecutorOptions::default(),
             trigger_times: pending.as_ref().map(PendingTrigger::times),

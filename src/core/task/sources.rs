@@ -15,7 +15,7 @@ use super::task_states::TaskStates;
 use crate::definition::fingerprint::digest;
 use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, Site, TaskSpec};
 use crate::rollout::wait::Waits;
-use crate::rollout::{ChangedInputs, RolloutOrder};
+use crate::rollout::{ChangedInputs, InstanceChanges, RolloutOrder};
 use crate::task::task_state::TaskState;
 use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
@@ -213,6 +213,11 @@ impl Sources {
             exports_outputs,
             own_outputs: None,
         }
+    }
+
+    /// Returns the instances that the current or next attempt must add and remove, if the task has `changes`.
+    pub(super) fn instance_changes(&self, task_state: &TaskState) -> Option<InstanceChanges> {
+        self.order.instance_changes(&task_state.definition.spec, super::incremental::adds_all(task_state))
     }
 
     /// Returns an obstacle for the first input that a task is missing.

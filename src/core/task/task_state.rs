@@ -24,6 +24,7 @@ use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::conflicts::KeyConflict;
 use super::history::{History, failure_text, stored_failure_text};
+use super::incremental::restarts_drift_interval;
 use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
@@ -694,7 +695,8 @@ impl TaskState {
             RunResult::Cancelled => false,
             _ => self.definition.spec.repeats(),
         };
-        let elapsed = (at.wall - self.history.idle_since()).to_std().unwrap_or_default();
+        let idle_since = self.history.idle_since(|event| restarts_drift_interval(&self.definition.spec, event));
+        let elapsed = (at.wall - idle_since).to_std().unwrap_or_default();
         is_active.then(|| at.mono.saturating_add(interval.saturating_sub(elapsed)))
     }
 

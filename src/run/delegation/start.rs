@@ -9,7 +9,7 @@ use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::definition::{Data, Fingerprint, Query};
 use quorate_core::extensible::is_default;
 use quorate_core::registry::Providers;
-use quorate_core::rollout::OutputsByTask;
+use quorate_core::rollout::{InstanceChanges, OutputsByTask};
 use quorate_core::task::{ExecutorOptions, Inputs, RunId, RunKind, StartAttempt, TaskName, Trigger};
 use quorate_core::workspace::Workspace;
 use quorate_proto::Epoch;
@@ -40,6 +40,10 @@ pub(super) struct StartRecord {
     outputs: OutputsByTask,
     #[serde(default, skip_serializing_if = "is_default")]
     exports: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    changes: Option<Arc<InstanceChanges>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    skips_refresh: bool,
     #[serde(rename = "unless")]
     skip_if_fingerprint: Option<Fingerprint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,6 +79,8 @@ impl StartRecord {
             data,
             outputs: start.inputs.outputs.clone(),
             exports: start.inputs.exports_outputs,
+            changes: start.instance_changes.clone(),
+            skips_refresh: start.skips_refresh,
             skip_if_fingerprint: start.skip_if_fingerprint,
             workspace: start.workspace.clone(),
             executor_options: start.executor_options.clone(),
@@ -125,6 +131,8 @@ impl StartRecord {
                 exports_outputs: self.exports,
                 own_outputs: None,
             },
+            instance_changes: self.changes,
+            skips_refresh: self.skips_refresh,
             skip_if_fingerprint: self.skip_if_fingerprint,
             workspace: self.workspace,
             executor: None,

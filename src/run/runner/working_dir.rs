@@ -142,6 +142,9 @@ impl WorkingDir<'_> {
         if let Some(parallelism) = self.run.start.spec.run.rollout.parallelism {
             step.set_parallelism(parallelism);
         }
+        if self.run.start.skips_refresh {
+            step.skip_refresh();
+        }
         if step.kind.locks_state()
             && let Some(mut lock) = StateLock::if_needed(self)
         {

@@ -30,6 +30,8 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> StartAt
         skip_if_fingerprint: None,
         executor_options: quorate_core::task::ExecutorOptions::default(),
         trigger_times: asked,
+        instance_changes: None,
+        skips_refresh: false,
         tickets: Vec::new(),
     }
 }

@@ -231,7 +231,7 @@ async fn find_visible_service(client: &Client, query: &ConsulQuery) -> Result<Op
 async fn can_read_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, ConsulError> {
     let scope = plan::catalog(query).scope();
     let endpoint = match find_visible_service(client, query).await? {
-        Some(name) => Endpoint::Service { scope, name, filter: String::new(), passing: false },
+        Some(name) => Endpoint::Service { scope, name, filter: String::new(), passing: false, weights: false },
         None => Endpoint::Nodes(scope),
     };
     let (status, body) = client.exchange(client.get(&endpoint, None), &endpoint).await?;

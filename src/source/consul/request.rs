@@ -50,8 +50,8 @@ impl PartialEq for Scope {
 pub(crate) enum Endpoint {
     /// The leader of a datacenter, which is queried to confirm an empty response.
     Leader(String),
-    /// Instances of a service.
-    Service { scope: Scope, name: String, filter: String, passing: bool },
+    /// Instances of a service. `weights` changes only how the response is parsed.
+    Service { scope: Scope, name: String, filter: String, passing: bool, weights: bool },
     /// Names and tags of services.
     Catalog { scope: Scope, node_meta: BTreeMap<String, String> },
     /// All checks. The index grows with each change of health.
@@ -76,13 +76,19 @@ impl Endpoint {
     pub(crate) fn for_service(query: &ServiceQuery) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
         let passing = !query.filter.contains("Checks.Status");
-        Self::Service { scope, name: query.name.clone(), filter: query.filter.clone(), passing }
+        Self::Service { scope, name: query.name.clone(), filter: query.filter.clone(), passing, weights: query.weights }
     }
 
     /// Instances of a service that matches a regexp. As in CTS, only passing instances are requested.
     pub(crate) fn for_regexp_match(query: &RegexpQuery, name: &str) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
-        Self::Service { scope, name: name.to_owned(), filter: query.filter.clone(), passing: true }
+        Self::Service {
+            scope,
+            name: name.to_owned(),
+            filter: query.filter.clone(),
+            passing: true,
+            weights: query.weights,
+        }
     }
 
     pub(crate) fn scope(&self) -> Scope {

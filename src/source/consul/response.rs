@@ -36,7 +36,7 @@ pub(crate) enum Content {
 /// Parses a response body from `endpoint`. For KV, `status` 404 means a missing key and is not an error.
 pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Content, String> {
     Ok(match endpoint {
-        Endpoint::Service { .. } => Content::Service(Arc::new(parse_instances(body)?)),
+        Endpoint::Service { weights, .. } => Content::Service(Arc::new(parse_instances(body, *weights)?)),
         Endpoint::Catalog { .. } => {
             let mut names: BTreeMap<String, Option<Vec<String>>> = json(body)?;
             names.values_mut().flatten().for_each(|tags| tags.sort_unstable());
@@ -106,7 +106,31 @@ struct Service {
     tags: Option<Vec<String>>,
     meta: Option<BTreeMap<String, String>>,
     namespace: Option<String>,
+    weights: Option<Weights>,
     modify_index: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Weights {
+    passing: i64,
+    warning: i64,
+}
+
+impl Default for Weights {
+    fn default() -> Self {
+        Self { passing: 1, warning: 1 }
+    }
+}
+
+impl Weights {
+    fn for_status(&self, status: &str) -> i64 {
+        match status {
+            "passing" => self.passing,
+            "warning" => self.warning,
+            _ => 0,
+        }
+    }
 }
 
 #[derive(Deserialize, Default)]
@@ -128,13 +152,14 @@ struct Check {
     modify_index: u64,
 }
 
-fn parse_instances(body: &[u8]) -> Result<Vec<Instance>, String> {
-    let mut parsed: Vec<Instance> = json::<Vec<Entry>>(body)?.into_iter().map(instance).collect();
+fn parse_instances(body: &[u8], with_weights: bool) -> Result<Vec<Instance>, String> {
+    let entries: Vec<Entry> = json(body)?;
+    let mut parsed: Vec<Instance> = entries.into_iter().map(|entry| instance(entry, with_weights)).collect();
     parsed.sort_by(|a, b| (&a.name, &a.node, &a.id).cmp(&(&b.name, &b.node, &b.id)));
     Ok(parsed)
 }
 
-fn instance(entry: Entry) -> Instance {
+fn instance(entry: Entry, with_weight: bool) -> Instance {
     let revision = revision(&entry);
     let Entry { node, service, checks } = entry;
     let node_address = node.address.unwrap_or_default();
@@ -142,14 +167,19 @@ fn instance(entry: Entry) -> Instance {
     let port = default_port.map_or(service.port, |it| it.port);
     let mut tags = service.tags.unwrap_or_default();
     tags.sort_unstable();
+    let status = aggregate_status(&checks.unwrap_or_default());
+    let mut meta = service.meta.unwrap_or_default();
+    if with_weight {
+        meta.insert("weight".to_owned(), service.weights.unwrap_or_default().for_status(status).to_string());
+    }
     Instance {
-        status: aggregate_status(&checks.unwrap_or_default()).to_owned(),
+        status: status.to_owned(),
         id: service.id,
         name: service.name,
         kind: service.kind.unwrap_or_default(),
         address: service.address.filter(|address| !address.is_empty()).unwrap_or_else(|| node_address.clone()),
         port: u16::try_from(port).unwrap_or_default(),
-        meta: service.meta.unwrap_or_default().into(),
+        meta: meta.into(),
         tags,
         namespace: service.namespace.unwrap_or_default(),
         node: node.name,

@@ -5,6 +5,9 @@
 //! Invariants: no device has an instance that its predecessor is missing, runs respect their target's limits, nothing
 //! applies outside its window, and a task receives only outputs from a successful apply. A wait for an instance
 //! completes only when all devices match Consul for that instance.
+//!
+//! An address manager tracks the same service outside of the chain. Its command reads only `added` and `removed`, and
+//! must leave it with exactly the instances of each successful run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use quorate_core::definition::{Cron, Data, Instance, TaskSpec};
 use quorate_core::delegation::calls::Call;
 use quorate_core::registry::Source;
 use quorate_core::rollout::wait::{Goal, InstanceName, WaitPoll};
-use quorate_core::rollout::{Outputs, RolloutBlocks, Target, Window};
+use quorate_core::rollout::{ChangedInstance, Outputs, RolloutBlocks, Target, Window};
 use quorate_core::task::{Outcome, RunId, StartAttempt};
 
 use super::checks::CheckFailure;
@@ -27,6 +30,7 @@ use crate::leadership::clock::SimTime;
 
 const CHAIN: [&str; 3] = ["firewall", "balancer", "name-server"];
 const COMMIT: &str = "commit";
+const IPAM: &str = "ipam";
 /// The target shared by the firewall and commit tasks.
 const APPLIANCE: &str = "appliance";
 const MIN_INTERVAL: SimTime = 300 * MS;
@@ -42,6 +46,9 @@ pub(super) struct Devices {
     registered: BTreeMap<String, u16>,
     /// The instances on each device in [`CHAIN`].
     servers: [Servers; 3],
+    /// The instances on the device of [`IPAM`].
+    addresses: Servers,
+    /// An index into [`CHAIN`]. A few of the higher values stand for [`IPAM`].
     broken_device: Option<usize>,
     /// The wait for the latest change of each instance.
     waits: BTreeMap<String, String>,
@@ -64,7 +71,7 @@ pub(super) fn blocks() -> RolloutBlocks {
     }
 }
 
-pub(super) fn tasks() -> [TaskSpec; 4] {
+pub(super) fn tasks() -> [TaskSpec; 5] {
     let [mut firewall, mut balancer, mut dns] = CHAIN.map(|name| module(name, on_services()));
     let mut commit = command(COMMIT, Condition::None);
     balancer.run.rollout.after.insert(firewall.name.clone());
@@ -75,7 +82,9 @@ pub(super) fn tasks() -> [TaskSpec; 4] {
     for task in [&mut firewall, &mut commit] {
         task.run.rollout.targets.insert(APPLIANCE.to_owned());
     }
-    [firewall, balancer, dns, commit].map(|mut task| {
+    let mut ipam = command(IPAM, on_services());
+    ipam.run.lists_changes = true;
+    [firewall, balancer, dns, commit, ipam].map(|mut task| {
         task.run.retry_later = RETRY_LATER;
         task
     })
@@ -89,7 +98,7 @@ pub(super) fn hide_instances_from_dns(task: &mut TaskSpec) {
 }
 
 pub(super) fn has_task(task: &str) -> bool {
-    task == COMMIT || CHAIN.contains(&task)
+    task == COMMIT || task == IPAM || CHAIN.contains(&task)
 }
 
 impl Devices {
@@ -213,11 +222,17 @@ impl World {
 
     /// Updates the device when a process exits, and returns the outcome.
     pub(super) fn finish_device(&mut self, start: &StartAttempt) -> Outcome {
-        if self.devices.broken_device.is_some_and(|device| CHAIN.get(device) == Some(&start.task.as_str())) {
+        let is_own = |device| match CHAIN.get(device) {
+            Some(task) => start.task == *task,
+            None => start.task == IPAM && device < 10,
+        };
+        if self.devices.broken_device.is_some_and(is_own) {
             return Outcome::Failure("the device does not answer".to_owned());
         }
         self.apply_to_device(start, 100);
-        if start.task == COMMIT {
+        if start.task == IPAM && self.devices.addresses != input_servers(start) {
+            self.fail("changes", format!("{:?} is left, and not {:?}", self.devices.addresses, input_servers(start)));
+        } else if start.task == COMMIT {
             self.devices.committed = taken(start);
         } else if start.task == CHAIN[0] && start.kind.applies() {
             self.devices.outputs.push(output(start));
@@ -233,10 +248,13 @@ impl World {
     }
 
     pub(super) fn check_devices(&self) -> Result<(), CheckFailure> {
-        let Devices { registered, servers, outputs, committed, .. } = &self.devices;
+        let Devices { registered, servers, addresses, outputs, committed, .. } = &self.devices;
         let wanted: Servers = registered.clone().into_iter().collect();
         if servers.iter().any(|servers| *servers != wanted) {
             return Err(("newest inputs", format!("the devices have {servers:?}, and Consul has {wanted:?}")));
+        }
+        if *addresses != wanted {
+            return Err(("changes", format!("the address manager has {addresses:?}, and Consul has {wanted:?}")));
         }
         if committed.as_ref() != outputs.last() {
             return Err(("after", format!("{committed:?} is committed, and {:?} is applied", outputs.last())));
@@ -246,11 +264,12 @@ impl World {
 
     /// Applies each of an attempt's changes with probability `percent`.
     fn apply_to_device(&mut self, start: &StartAttempt, percent: u32) {
+        if start.task == IPAM {
+            return self.apply_lists(start, percent);
+        }
         let Some(device) = CHAIN.iter().position(|task| start.task == *task && start.kind.applies()) else { return };
-        let input_servers = start.inputs.data.values().flat_map(|data| data.instances());
-        let input_servers: Servers = input_servers.map(|instance| (instance.id.clone(), instance.port)).collect();
         let servers = &mut self.devices.servers[device];
-        for server in (&input_servers ^ &*servers).into_iter().filter(|_| self.rng.percent(percent)) {
+        for server in (&input_servers(start) ^ &*servers).into_iter().filter(|_| self.rng.percent(percent)) {
             if servers.remove(&server) {
                 self.stats.count("ordered removals");
             } else {
@@ -261,6 +280,22 @@ impl World {
             self.fail("order", format!("after {} the devices have {:?}", start.task, self.devices.servers));
         }
     }
+
+    /// Applies each entry of `removed` and `added` with probability `percent`.
+    fn apply_lists(&mut self, start: &StartAttempt, percent: u32) {
+        let Some(changes) = &start.instance_changes else { return self.fail("changes", "no lists".to_owned()) };
+        let server = |it: &ChangedInstance| (it.instance.id.clone(), it.instance.port);
+        for removed in changes.removed.iter().filter(|_| self.rng.percent(percent)) {
+            self.devices.addresses.remove(&server(removed));
+        }
+        self.devices.addresses.extend(changes.added.iter().filter(|_| self.rng.percent(percent)).map(server));
+        self.stats.add("unlisted instances", u64::from(changes.added.len() < input_servers(start).len()));
+    }
+}
+
+fn input_servers(start: &StartAttempt) -> Servers {
+    let instances = start.inputs.data.values().flat_map(|data| data.instances());
+    instances.map(|instance| (instance.id.clone(), instance.port)).collect()
 }
 
 fn output(start: &StartAttempt) -> String {

@@ -370,7 +370,7 @@ impl Scenario {
         } else if self.renames() {
             &["states moved"]
         } else if self.has_devices() {
-            &["ordered removals", "waits done"]
+            &["ordered removals", "waits done", "unlisted instances"]
         } else if self.has_pools() {
             &["failing sites inherited", "silent sites inherited", "waits done in an outage", "full restarts"]
         } else if self.has_blips() {

@@ -31,7 +31,7 @@ pub(super) struct ChainPosition {
     pub(super) remove_within: Option<Duration>,
 }
 
-/// Returns the positions of pools, and of tasks that have dependencies, dependents, or stored outputs.
+/// Returns the positions of pools, and of tasks that have dependencies, dependents, stored outputs or `changes`.
 pub(super) fn chain_positions(
     tasks: &[&TaskSpec],
     is_pool: &dyn Fn(&TaskSpec) -> bool,
@@ -45,7 +45,7 @@ pub(super) fn chain_positions(
         let position = ChainPosition {
             after: task.run.rollout.after.clone(),
             ancestors: chains.upstream_tasks(task).map(|ancestor| ancestor.name.clone()).collect_set(),
-            queries: task.queries().into_iter().filter(Query::lists_instances).collect(),
+            queries: tracked_queries(task),
             is_pool: is_pool(task),
             exports_outputs: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
@@ -75,7 +75,15 @@ pub(super) fn chain_positions(
     positions
 }
 
+/// Returns the queries whose instances are recorded as applied. Instances that only trigger a task with `changes` are
+/// left out, because its command must never be told to add or remove them.
+fn tracked_queries(task: &TaskSpec) -> Vec<Query> {
+    let inputs = task.input_service_queries();
+    let is_tracked = |query: &Query| !task.run.lists_changes || inputs.iter().any(|(input, _)| input == query);
+    task.queries().into_iter().filter(Query::lists_instances).filter(is_tracked).collect()
+}
+
 /// Whether a task needs a position even if no other task depends on it.
 pub(super) fn needs_position(task: &TaskSpec) -> bool {
-    task.run.rollout.outputs || task.depends_on().next().is_some() || task.is_pool()
+    task.run.rollout.outputs || task.depends_on().next().is_some() || task.is_pool() || task.run.lists_changes
 }

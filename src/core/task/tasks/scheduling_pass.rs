@@ -16,7 +16,7 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, behind};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, preemption, skip};
+use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, incremental, preemption, skip};
 
 /// One pass over the dirty tasks.
 pub(super) struct SchedulingPass<'a> {
@@ -101,6 +101,9 @@ impl SchedulingPass<'_> {
             task_state.pending = None;
         } else if let Some(start) = self.scheduler.start(task_state, basis, executor, self.sources, at) {
             let is_destroy = start.kind == RunKind::Destroy;
+            if start.instance_changes.is_some() && incremental::adds_all(task_state) {
+                self.sources.order.clear_certain(&start.task);
+            }
             if start.kind.applies() || is_destroy {
                 self.sources.order.begin_attempt(&start.task, start.run, is_destroy);
             }

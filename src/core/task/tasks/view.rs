@@ -262,6 +262,11 @@ impl<'a> TasksView<'a> {
         self.sources.inputs_for(spec)
     }
 
+    /// The instances that a run would add and remove now, if the task has `changes` and its instances are known.
+    pub(crate) fn instance_changes(self, task: &str) -> Option<crate::rollout::InstanceChanges> {
+        self.sources.instance_changes(self.task_states.get(task)?)
+    }
+
     /// Whether the runs of this task store the outputs of its module.
     pub(crate) fn exports_outputs(self, task: &str) -> bool {
         self.sources.order.exports_outputs(task)

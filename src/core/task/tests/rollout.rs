@@ -1,6 +1,7 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
 mod buffers;
+mod incremental;
 mod order;
 mod outputs;
 mod pools;

@@ -5,7 +5,7 @@ use super::super::request::Scope;
 use super::*;
 
 fn service(entries: &Value) -> Vec<Instance> {
-    parse_instances(entries.to_string().as_bytes()).unwrap()
+    parse_instances(entries.to_string().as_bytes(), false).unwrap()
 }
 
 fn entry(node: &str, id: &str, checks: &Value) -> Value {
@@ -39,6 +39,20 @@ fn status_is_the_worst_check_and_maintenance_takes_precedence() {
     assert_eq!(status(json!([check("_service_maintenance:i", "critical")])), "maintenance");
     assert_eq!(status(json!([check("a", "odd"), check("b", "critical")])), "");
     assert_eq!(status(Value::Null), "passing");
+}
+
+#[test]
+fn the_weight_follows_the_status_and_replaces_a_registered_one() {
+    let weight = |weights: Value, status: &str, is_requested: bool| {
+        let mut entry = entry("n", "i", &json!([{"CheckID": "c", "Status": status}]));
+        entry["Service"]["Weights"] = weights;
+        entry["Service"]["Meta"] = json!({"weight": "registered"});
+        parse_instances(json!([entry]).to_string().as_bytes(), is_requested).unwrap()[0].meta["weight"].clone()
+    };
+    let weights = json!({"Passing": 95, "Warning": 3});
+    assert_eq!(["passing", "warning", "critical"].map(|it| weight(weights.clone(), it, true)), ["95", "3", "0"]);
+    assert_eq!(weight(Value::Null, "passing", true), "1");
+    assert_eq!(weight(weights, "passing", false), "registered");
 }
 
 #[test]
@@ -108,6 +122,6 @@ fn bad_text_is_refused() {
     let leader = parse(&Endpoint::LOCAL_LEADER, 200, b"\"\"");
     assert_eq!(leader, Ok(Content::Leader(false)));
     for body in ["", "{}", "[{}]", "[1]", "[{\"Node\":{},\"Service\":{\"Port\":\"x\"}}]"] {
-        assert!(parse_instances(body.as_bytes()).is_err(), "{body}");
+        assert!(parse_instances(body.as_bytes(), false).is_err(), "{body}");
     }
 }

@@ -1,0 +1,52 @@
+//! Decides when a run may trust the record of its device, for tasks with `changes = true` or `refresh = false`.
+//!
+//! Such a run only applies the difference, so it cannot repair a device that was reset or edited. All other runs of the
+//! task do.
+
+use quorate_proto::Epoch;
+
+use super::report::{RunEvent, RunResult};
+use super::task_state::TaskState;
+use super::{RunKind, Trigger};
+use crate::definition::TaskSpec;
+
+/// Whether the current or next attempt of a task with `changes` lists all of its instances as added.
+pub(super) fn adds_all(task_state: &TaskState) -> bool {
+    let trigger = task_state.run.as_ref().map(|run| run.trigger).or(task_state.pending_trigger());
+    trigger == Some(Trigger::Drift)
+        || task_state.is_requested()
+        || task_state.history.attempts().has_stale_run()
+        || !has_applied_revision(task_state)
+}
+
+/// Whether the starting attempt skips Terraform's refresh: a change triggered it, it directly follows a successful
+/// apply under this leader, and nothing suggests that the state is outdated.
+pub(super) fn skips_refresh(task_state: &TaskState, epoch: Epoch) -> bool {
+    let Some(run) = task_state.run.as_ref().filter(|run| run.kind == RunKind::Apply) else { return false };
+    let history = task_state.history.saved();
+    let is_change = run.trigger.is_condition_change()
+        || run.trigger == Trigger::After && run.attempt.basis.desired != history.last_success.desired;
+    let previous = history.events.iter().find(|event| !event.is_skipped);
+    task_state.definition.spec.run.skips_refresh
+        && is_change
+        && run.attempt.number == 0
+        && !task_state.is_requested()
+        && previous.is_some_and(|event| event.result == RunResult::Success && event.epoch == epoch.0)
+        && has_applied_revision(task_state)
+        && !history.attempts.has_run_since_success()
+        && !history.attempts.includes_manual_edit
+        && history.drift.as_ref().is_none_or(|drift| drift.detected.is_none() && drift.error.is_none())
+}
+
+/// Whether this run restarts the task's drift interval. A run that may have applied only a difference does not, because
+/// frequent changes would then hide drift forever.
+pub(super) fn restarts_drift_interval(task: &TaskSpec, event: &RunEvent) -> bool {
+    let is_change = |trigger: Trigger| trigger.is_condition_change() || trigger == Trigger::After;
+    let is_incremental = task.run.lists_changes || task.run.skips_refresh;
+    !(event.is_skipped || is_incremental && Trigger::parse(&event.trigger).is_some_and(is_change))
+}
+
+fn has_applied_revision(task_state: &TaskState) -> bool {
+    let applied = task_state.history.saved().last_success.desired;
+    applied.is_some_and(|desired| desired.revision == task_state.definition.revision)
+}
