@@ -3,10 +3,12 @@
 //! The input is the stored error, whose secrets are already redacted. A summary quotes the run's output, so it requires
 //! the same permissions as the full error.
 
+mod ansible;
 mod attempts;
 mod levels;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 pub use self::attempts::{Attempts, same_cause};
 
@@ -57,14 +59,22 @@ pub fn summarize(error: &str) -> String {
     let error = strip_colors(Attempts::parse(error).latest);
     let diagnostics = diagnostics(&error);
     let Some((first, others)) = diagnostics.split_first() else {
-        return shorten(
-            &output_cause(error.split(WARNINGS[1]).next().unwrap_or_default()).unwrap_or_else(|| error.clone()),
-        );
+        let is_terraform = error.starts_with("error tf-");
+        let output =
+            if is_terraform { without_warnings(&error) } else { error.split(WARNINGS[1]).next().unwrap_or_default() };
+        return shorten(&output_cause(output).unwrap_or_else(|| error.clone()));
     };
     let cause = diagnostic_cause(first);
     // The omitted part may have had any number of errors.
     let is_truncated = error.starts_with(TRUNCATION_PREFIX) && !others.is_empty();
     shorten(&if is_truncated { format!("{cause} (and more errors)") } else { with_error_count(&cause, others.len()) })
+}
+
+/// Whether the cause of a command's failure is on standard output, although standard error is not empty.
+pub fn is_cause_on_stdout(stdout: &str, stderr: &str) -> bool {
+    let is_harmless = |line: &&str| line.trim().is_empty() || line.to_lowercase().contains("warning");
+    warnings::remove(strip_colors(stderr).lines()).iter().all(is_harmless)
+        || ansible::has_failed(&join_json_objects(&strip_colors(stdout)))
 }
 
 /// Removes the Terraform errors that repeat an earlier one for another resource, and returns how many it removed.
@@ -174,10 +184,14 @@ fn unwrap_lines(text: &str) -> String {
     unwrapped
 }
 
-/// Finds the cause in a command's output: a trailing JSON response, a fatal log message and the last error messages, or
-/// else the last line.
+/// Finds the cause in a command's output: a host on which Ansible failed, a trailing JSON response, a fatal log message
+/// and the last error messages, or else the last line.
 fn output_cause(output: &str) -> Option<String> {
-    let lines = join_json_objects(output.trim());
+    let relevant = warnings::remove(output.trim().lines()).join("\n");
+    let lines = join_json_objects(if relevant.trim().is_empty() { output.trim() } else { relevant.trim() });
+    if let Some((cause, other_hosts)) = ansible::cause(&lines) {
+        return Some(with_error_count(&cause, other_hosts));
+    }
     if let Some(response) = lines.last().filter(|line| line.contains('{') && line.ends_with(" }")) {
         return Some(response.clone());
     }

@@ -1,4 +1,4 @@
-//! Error summary tests. The fixtures are the standard error of HAProxy, and of Terraform with `-no-color`.
+//! Error summary tests. The fixtures are the output of Ansible, HAProxy, and Terraform with `-no-color`.
 
 use super::*;
 
@@ -155,4 +155,46 @@ fn an_error_that_several_resources_share_is_shown_once() {
     assert_eq!(without_repeats(&format!("exit 1{first}{repeat}{other}")), (format!("exit 1{first}{other}"), 1));
     let truncated = format!("(the first 9 bytes are omitted) 03{first}{repeat}");
     assert_eq!(summarize(&truncated), "Update failed: HTTP 503 (and more errors)");
+}
+
+#[test]
+fn ansible_shows_the_host_that_failed_instead_of_its_warnings() {
+    const REFUSED: &str = "lb-1 is unreachable: Failed to connect to the host via ssh: ssh: connect to host 127.0.0.1 \
+                           port 1: Connection refused";
+    let (warnings, failed) =
+        (include_str!("fixtures/ansible_warnings.txt"), include_str!("fixtures/ansible_failed.txt"));
+    for (stdout, expected) in [
+        (include_str!("fixtures/ansible_unreachable.txt"), REFUSED),
+        (include_str!("fixtures/ansible_ping.txt"), REFUSED),
+        (failed, "localhost failed: non-zero return code: unknown backend web"),
+        (
+            "failed: [a] (item=1) => {\"msg\": \"x\"}\nfatal: [b -> lb]: FAILED! => {\"msg\": \"full\"}",
+            "b failed: full (and 1 more error)",
+        ),
+    ] {
+        assert!(is_cause_on_stdout(stdout, warnings) && is_cause_on_stdout(stdout, "Connection closed."), "{stdout}");
+        assert_eq!(summarize(&format!("ansible failed with exit code 4: {warnings}{stdout}")), expected);
+    }
+    let rescued = failed.replace("failed=1", "failed=0");
+    assert!(!is_cause_on_stdout(&rescued, "wrong password"));
+}
+
+#[test]
+fn routine_warnings_do_not_hide_the_cause() {
+    for warning in [
+        include_str!("fixtures/ansible_warnings.txt"),
+        "/a/pkey.py:82: CryptographyDeprecationWarning: TripleDES has been moved\n  \"cipher\": algorithms.TripleDES,\n",
+        "/a/pool.py:9: InsecureRequestWarning: Unverified HTTPS request\n  warnings.warn(error)\n",
+        "(node:7) [DEP0040] DeprecationWarning: punycode\n(Use `node --trace-deprecation ...` to show where)\n",
+        "perl: warning: Please check that your locale settings:\n\tLANG = \"x\"\n    are supported and installed.\n",
+        "Warning: Permanently added 'lb' (ED25519) to the list of known hosts.\r\n",
+    ] {
+        assert!(is_cause_on_stdout("pool is full", warning), "{warning}");
+        assert!(!is_cause_on_stdout("connecting", &format!("{warning}pool is full")), "{warning}");
+        for output in [format!("{warning}pool is full"), format!("pool is full\n{warning}")] {
+            assert_eq!(summarize(&output), "pool is full");
+        }
+    }
+    assert!(summarize("error tf-validate for 'lb': Bad block\n\nWarning: unlisted provider").ends_with("Bad block"));
+    assert_eq!(summarize("/a.py:1: UserWarning: no pool"), "/a.py:1: UserWarning: no pool");
 }

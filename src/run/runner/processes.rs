@@ -12,6 +12,7 @@ use quorate_core::task::RunId;
 use quorate_guardian::{
     Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, SpawnRejection, Stream, TerminatedProcess,
 };
+use quorate_report::error_summary::is_cause_on_stdout;
 use tokio::sync::{mpsc, watch};
 
 use super::attempt_error::AttemptError;
@@ -69,7 +70,7 @@ impl ProcessResult {
         let mut output = self.redacted_output();
         // Ansible and others print their warnings to standard error, and the failure to standard output.
         let has_both = [&self.stdout, &self.stderr].iter().all(|stream| !stream.trim_ascii().is_empty());
-        if has_both && output.lines().all(|line| line.is_empty() || line.to_lowercase().contains("warning")) {
+        if has_both && is_cause_on_stdout(&String::from_utf8_lossy(&self.stdout), &output) {
             output.extend(["\n", String::from_utf8_lossy(&self.mask.redact(&self.stdout)).trim()]);
         }
         let tail = &output[output.ceil_char_boundary(output.len().saturating_sub(ERROR_TAIL))..];
