@@ -32,6 +32,7 @@ mod schedule;
 mod seal;
 mod secret;
 mod service;
+mod shell;
 mod syslog;
 mod task;
 mod telemetry;

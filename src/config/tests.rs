@@ -12,6 +12,7 @@ mod dialects;
 mod executors;
 mod releases;
 mod role;
+mod shell;
 mod telemetry;
 mod typing;
 mod values;

@@ -54,6 +54,7 @@ fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems:
                 let diagnostic = Diagnostic::error("`command` in `notify` must specify a program");
                 problems.add(diagnostic.at(&command.span, "empty").help("for example command = [\"./page-me\"]"));
             }
+            super::shell::warn_if_literal(&argv, &command.span, problems);
             Transport::Command(argv)
         }
         (Some(_), Some(command)) => {

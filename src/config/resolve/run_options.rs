@@ -169,6 +169,9 @@ fn review(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> ReviewSett
         let diagnostic = Diagnostic::error("`command` in `policy` must specify a program").at(&command.span, "empty");
         problems.add(diagnostic.help("for example command = [\"conftest\", \"test\", \"-\"]"));
     }
+    if let Some(command) = command {
+        super::shell::warn_if_literal(&policy, &command.span, problems);
+    }
     ReviewSettings { approval, policy }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_core::definition::spec::{QuotedVariables, TaskSpec, TerraformWork, Work};
 
-use super::{ConfigContext, TaskFormat, non_empty, variables};
+use super::{ConfigContext, TaskFormat, non_empty, shell, variables};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawTask;
 use crate::read::{Spanned, closest_match};
@@ -56,11 +56,10 @@ pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems
     let items = match &command.kind {
         Kind::List(items) => items,
         Kind::Text(text) => {
-            let quoted_args: Vec<String> = text.split_whitespace().map(|arg| format!("{arg:?}")).collect();
             problems.add(
                 Diagnostic::error("`command` must be a list: the program, then its arguments")
                     .at(&command.span, "this is one string, and no shell splits it")
-                    .help(format!("write command = [{}]", quoted_args.join(", "))),
+                    .help(format!("write command = {}", shell::as_list(text))),
             );
             return Vec::new();
         }
@@ -89,6 +88,7 @@ pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems
             }
         }
     }
+    shell::warn_if_literal(&argv, &command.span, problems);
     match argv.first_mut() {
         Some(program) if !program.is_empty() => {
             // A path with a slash is relative to the agent's current directory, not to the task directory.
