@@ -88,6 +88,44 @@ fn inspect_shows_the_plan_and_applies_nothing() {
 }
 
 #[test]
+fn inspect_prints_readable_plans_with_their_warnings_even_if_a_later_task_fails() {
+    let sandbox = test_support::Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    sandbox.file("list", r#"[{"id": "w1", "name": "web", "address": "10.0.0.1", "port": 80}]"#);
+    sandbox.file(
+        "a.hcl",
+        r#"driver "terraform" { backend "local" {} }
+        terraform_provider "terraform" {}
+        inventory "site" { command = ["cat", "list"] }
+        task { name = "lb" command = ["true"] condition "services" { inventory = "site" names = ["web"] } }
+        task { name = "off" command = ["true"] enabled = false }
+        task {
+          name = "edge" module = "./module" module_input "members" {}
+          condition "services" { inventory = "site" names = ["wbe"] }
+        }
+        task { name = "broken" module = "./none" }"#,
+    );
+    let output = sandbox.run(&["start", "-config-file=a.hcl", "-inspect"]);
+    let (plans, log) = (test_support::stdout(&output), test_support::stderr(&output));
+    assert_eq!(output.status.code(), Some(11), "{output:?}");
+    let mut lines = plans.lines().map(str::trim);
+    for start in [
+        "==> Plan for 'lb':",
+        "+ web: w1 at 10.0.0.1:80",
+        "Task is disabled",
+        "==> Plan for 'edge':",
+        "Plan: 1 to add",
+        r#"Warning: inventory "site" has no instances for service "wbe""#,
+        r#"Warning: the module uses the provider "terraform""#,
+    ] {
+        assert!(lines.any(|line| line.starts_with(start)), "{start}: {output:?}");
+    }
+    assert!(log.contains(r#"task "edge": the module uses the provider"#), "the start warns too: {log}");
+    assert_eq!(log.matches("inspection results, plan:\\n").count(), 2, "{log}");
+    assert!(!log.contains("10.0.0.1") && !log.contains("==>"), "{log}");
+}
+
+#[test]
 fn missing_terraform_returns_the_cts_exit_code_and_the_current_directory_is_searched() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("module")).unwrap();

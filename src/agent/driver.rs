@@ -26,7 +26,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::rules::Rules;
-use quorate_core::task::SchedulerSettings;
+use quorate_core::task::{SchedulerSettings, TaskName};
 use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::identity::AgentRole;
 use quorate_run::state::RunCredentials;
@@ -83,6 +83,8 @@ pub struct Agent {
     pub reload: mpsc::Sender<()>,
     /// Triggers a graceful shutdown when canceled.
     pub shutdown: CancellationToken,
+    /// With `-inspect`, the tasks that were inspected so far, and their plans.
+    pub plans: watch::Receiver<Vec<(TaskName, String)>>,
     /// Completes when the agent stops, with `Err` after a fatal error.
     pub done: tokio::task::JoinHandle<Result<(), FatalError>>,
 }
@@ -138,6 +140,7 @@ impl Agent {
             watchdog,
             reload,
             shutdown,
+            plans: event_loop.watch_plans(),
             done: runtime::spawn(event_loop.run(queues)),
         })
     }

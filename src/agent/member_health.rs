@@ -33,9 +33,11 @@ use super::past_leader::PastLeader;
 
 /// Path for querying an agent's health. Served only on the control connection.
 pub const PATH: &str = "/internal/vitals";
+/// Path for asking an agent whether it has a command's program. Served only on the control connection.
+pub const PROGRAM_PATH: &str = "/internal/program";
 /// Timeout for querying a member. A UI page waits for the slowest one.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for the leader's periodic eligibility queries.
+/// Timeout for the leader's periodic eligibility queries, and for its queries about a program.
 const ELIGIBILITY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How many of the members that neither vote nor execute runs the leader polls at a time.
 const LEARNERS_PER_ROUND: usize = 8;
@@ -288,6 +290,13 @@ impl MemberHealthService {
         let members = Arc::new(members);
         *cached = Some((clock::now().mono, members.clone()));
         AllMemberHealth { members, age: Duration::ZERO }
+    }
+
+    /// Asks a member what it is missing to run a command. Returns `None` if it does not respond or runs an older version.
+    pub async fn query_program(&self, member: &MemberView, body: Vec<u8>) -> Option<Vec<String>> {
+        let request = ApiRequest::from_member(&self.views.borrow().observer, "POST", PROGRAM_PATH, body);
+        let response = self.control.request(member.gossip_addr, request, ELIGIBILITY_TIMEOUT).await?;
+        (response.status == 200).then(|| serde_json::from_slice(&response.body).ok()).flatten()
     }
 
     /// Queries one member. Returns `None` if it does not respond or runs an older version.

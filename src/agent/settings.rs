@@ -48,6 +48,8 @@ pub enum TaskToCheck {
     Sent(Box<TaskSpec>),
     /// A definition from a request that also contains its local module.
     SentWithModule(Box<TaskSpec>),
+    /// Only the command of a definition from a request. The result is why its program or script is missing here.
+    Program(Box<TaskSpec>),
 }
 
 /// The rendered diagnostics of a configuration that cannot be reloaded.

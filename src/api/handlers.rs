@@ -28,6 +28,7 @@ pub(super) mod patch;
 pub(super) mod path;
 pub(super) mod pause;
 pub(super) mod peers;
+pub(super) mod programs;
 pub(super) mod query;
 pub(super) mod refusal;
 pub(super) mod rendered;

@@ -24,7 +24,7 @@ mod route;
 use quorate_agent::access::TOKEN_USAGE_PATH;
 use quorate_agent::driver::files::DIFFERENCES_PATH;
 use quorate_agent::keyring::PATH as KEYRING_PATH;
-use quorate_agent::member_health::PATH as VITALS_PATH;
+use quorate_agent::member_health::{PATH as VITALS_PATH, PROGRAM_PATH};
 use quorate_run::state::service::PATH as STATE_PATH;
 
 pub use self::endpoint::Endpoint;
@@ -39,7 +39,7 @@ use super::handlers::{
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
     tokens, upgrade,
 };
-use super::handlers::{instances, state_resources, wait};
+use super::handlers::{instances, programs, state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 
@@ -611,5 +611,6 @@ routes! {
     PUT DIFFERENCES_PATH => peer async peers::differences, ADMIN_ALL;
     ANY KEYRING_PATH => peer fn peers::keyring, ADMIN_ALL;
     ANY VITALS_PATH => peer fn peers::health, ADMIN_ALL;
+    POST PROGRAM_PATH => peer async programs::respond, ADMIN_ALL;
     PUT TOKEN_USAGE_PATH => peer fn peers::tokens_used, ADMIN_ALL;
 }

@@ -8,11 +8,12 @@ use quorate_agent::settings::Mode;
 use quorate_base::journal::Priority;
 use quorate_cluster::collections::Collect as _;
 use quorate_config::REPORT_WIDTH;
-use quorate_daemon::LaunchError;
+use quorate_daemon::{LaunchError, Results};
 
 use super::config_args::ConfigArgs;
+use super::confirm::indented;
 use super::exit::Exit;
-use super::output::{format_error, print_startup};
+use super::output::{format_error, print_startup, print_stderr, print_stdout};
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -24,7 +25,7 @@ pub struct StartArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
     pub once: bool,
-    /// Show the plan for every task without applying it, then exit
+    /// Print the plan for every task to standard output without applying it, then exit
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
     pub inspect: bool,
@@ -66,8 +67,13 @@ pub fn run(args: &StartArgs) -> ExitCode {
         }
     }
     let flags = quorate_daemon::Flags { auto_reload: args.auto_reload_config, paused: args.paused };
-    let exit = match quorate_daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags) {
-        Ok(exit) => exit,
+    let mut results = Results::default();
+    let exit = match quorate_daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags, &mut results)
+    {
+        Ok(exit) => {
+            print_results(results);
+            exit
+        }
         Err(LaunchError::Configuration(report)) => {
             print_startup(Priority::Error, &report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
             if args.config.files.is_empty() { Exit::MissingArgument } else { Exit::Config }
@@ -78,4 +84,15 @@ pub fn run(args: &StartArgs) -> ExitCode {
         }
     };
     exit.into()
+}
+
+/// Prints the plans, after the last log line. The exit code does not depend on whether anyone reads them.
+fn print_results(Results { plans, failure }: Results) {
+    for (task, plan) in plans {
+        drop(print_stdout(&format!("==> Plan for '{task}':\n\n{}\n", indented(plan.trim_start_matches('\n')))));
+    }
+    // Anywhere else, a program may be parsing standard error as log lines.
+    if let Some(error) = failure.filter(|_| std::io::stderr().is_terminal()) {
+        print_stderr(&format_error(&error));
+    }
 }

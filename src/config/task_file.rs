@@ -21,6 +21,7 @@ use super::source;
 use super::span::SourceFile;
 use super::task_keys::FILE_ONLY;
 use super::task_object::to_unredacted_object;
+use super::tree::Kind;
 use super::{Diagnostic, Report, parse, repeated};
 
 /// Suffixes of Terraform's own files, which may be in the same directory as task files.
@@ -37,6 +38,8 @@ pub struct TaskFile {
     pub spec: TaskSpec,
     /// The task's variable files.
     pub variable_files: Vec<PathBuf>,
+    /// The relative paths in `command` that are files on this machine, as they are written.
+    pub command_files: Vec<String>,
     /// Warnings about the file.
     pub warnings: Vec<Diagnostic>,
 }
@@ -197,7 +200,24 @@ fn resolve(
     }
     let variable_files =
         task.variable_files.iter().flat_map(|files| &files.value).map(|it| cwd.join(&it.value)).collect();
-    Ok(TaskFile { path, object, spec, variable_files, warnings: diagnostics })
+    Ok(TaskFile { path, object, spec, variable_files, command_files: command_files(task, cwd), warnings: diagnostics })
+}
+
+/// Finds the files under `cwd` that a command refers to, also in the text of a shell script.
+fn command_files(task: &RawTask, cwd: &Path) -> Vec<String> {
+    let Some(Kind::List(arguments)) = task.command.as_ref().map(|it| &it.value.kind) else { return Vec::new() };
+    let mut files: Vec<String> = Vec::new();
+    for (index, argument) in arguments.iter().enumerate() {
+        let Kind::Text(text) = &argument.kind else { continue };
+        // A program without a slash is on the search path.
+        let is_on_path = index == 0 && !text.contains('/');
+        for word in text.split(|c: char| c.is_whitespace() || ";&|()<=@'\"".contains(c)).filter(|_| !is_on_path) {
+            if !word.starts_with('/') && cwd.join(word).is_file() && !files.iter().any(|file| file == word) {
+                files.push(word.to_owned());
+            }
+        }
+    }
+    files
 }
 
 /// Returns the warnings, or the rendered report if there are errors.

@@ -647,6 +647,7 @@ impl Coordinator {
                     start.tick = state.tasks.view().scheduled_time(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     applied::record_start(&start, state);
+                    callers::record_preview(&start, state);
                     callers::with_one_off(start.run, state, |one_off, state| {
                         revisions::begin_attempt(&start, one_off, state);
                     });
@@ -664,10 +665,14 @@ impl Coordinator {
                 TaskOutput::InSync(task) => state.events.enqueue(&task, TaskEventKind::InSync),
                 TaskOutput::HistoryChanged(task) => applied::record_history(&task, state),
                 TaskOutput::OneOffFinished { run, outcome } => {
-                    let one_off_result = state.term.callers.take_result(run);
+                    let mut one_off_result = state.term.callers.take_result(run);
+                    let preview = state.term.callers.take_preview(run);
                     if self.sequence.is_current_run(run) {
-                        self.sequence.handle_one_off_finished(outcome, &one_off_result.into(), state);
+                        self.sequence.handle_one_off_finished(outcome, one_off_result.into(), &preview, state);
                     } else {
+                        if let Some(OneOffResult::Plan(plan)) = &mut one_off_result {
+                            plan.append(&preview);
+                        }
                         let mut cx = Context::new(&self.leadership, &self.recovery, &mut self.runs, state);
                         callers::handle_one_off_finished(run, outcome, one_off_result, &mut cx);
                     }

@@ -9,6 +9,7 @@
 //! | `progress` | what a chained task has applied, as stored by the cluster |
 //! | `order` | which instances and outputs a chained task receives, and when another task triggers it |
 //! | [`device`] | which instances a task's device has |
+//! | [`preview`] | how a plan describes the instances that a run would add and remove |
 //! | [`wait`] | when a caller that waits for tasks may proceed |
 //!
 //! The `task` module starts the runs. It queries these state machines and reports each wait as an obstacle.
@@ -18,6 +19,7 @@ pub mod device;
 mod instances;
 mod order;
 mod outputs;
+pub mod preview;
 mod progress;
 mod target;
 pub mod wait;

@@ -36,6 +36,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::Work;
+use quorate_core::task::TaskName;
 use quorate_guardian::core_dumps;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::RingError;
@@ -84,12 +85,22 @@ pub struct Flags {
     pub paused: bool,
 }
 
+/// What `-once` or `-inspect` has to show. The log has it too, but with each message on one line.
+#[derive(Debug, Default)]
+pub struct Results {
+    /// The inspected tasks, and their plans.
+    pub plans: Vec<(TaskName, String)>,
+    /// The error of the task that failed.
+    pub failure: Option<String>,
+}
+
 /// Starts an agent with the configuration in `files`, and runs it until it stops.
 pub fn run(
     files: &[PathBuf],
     overrides: quorate_config::Overrides,
     mode: Mode,
     flags: Flags,
+    results: &mut Results,
 ) -> Result<Exit, LaunchError> {
     let core_dumps_result = core_dumps::disable(None);
     env::load_hidden();
@@ -155,7 +166,7 @@ pub fn run(
                 Mode::Daemon => {
                     runtime.block_on(serve(settings, flags, objects, reloader, auto_reload, manager, clients.clone()))
                 }
-                mode => runtime.block_on(run_once(settings, objects, mode, clients.clone())),
+                mode => runtime.block_on(run_once(settings, objects, mode, clients.clone(), results)),
             };
             runtime.block_on(clients.close());
             runtime.shutdown_timeout(Duration::from_secs(1));
@@ -422,6 +433,7 @@ async fn run_once(
     objects: TaskObjectCodec,
     mode: Mode,
     mut clients: TemplateClients,
+    results: &mut Results,
 ) -> Exit {
     if let Some(consul) = &settings.sources.consul {
         let result = match consul::Client::new(consul).await {
@@ -462,6 +474,10 @@ async fn run_once(
         runtime::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), None, ServiceManager::default()));
     let outcome = agent.done.await;
     signals.abort();
+    results.plans.clone_from(&agent.plans.borrow());
+    if let Ok(Err(error)) = &outcome {
+        results.failure = Some(error.to_string());
+    }
     if let Err(error) = std::fs::remove_dir_all(&temp_data_dir) {
         tracing::debug!(%error, "failed to remove the temporary data directory: {}", temp_data_dir.display());
     }

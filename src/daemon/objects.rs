@@ -66,6 +66,11 @@ impl TaskObjects for TaskObjectCodec {
                 let Some(spec) = configured(name) else { return Vec::new() };
                 (task_warnings::for_configured(name, &settings), spec.clone())
             }
+            TaskToCheck::Program(spec) => {
+                let mut spec = TaskSpec::clone(spec);
+                spec.run.env = configured(&spec.name).and_then(|it| it.run.env.clone());
+                return Vec::from_iter(preflight::missing_program(&spec, &settings, &Environment::read().env));
+            }
             TaskToCheck::Sent(spec) | TaskToCheck::SentWithModule(spec) => {
                 let mut spec = TaskSpec::clone(spec);
                 if let (TaskToCheck::SentWithModule(_), Work::Terraform(work)) = (task, &mut spec.work) {

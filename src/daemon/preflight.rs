@@ -20,11 +20,11 @@ use quorate_report::audit::{self, LogFile};
 use quorate_report::notify;
 use quorate_report::syslog::{Socket, Syslog};
 use quorate_report::telemetry;
-use quorate_run::runner::machine::DEFAULT_PATH;
+use quorate_run::runner::machine::{DEFAULT_PATH, check_command};
 use quorate_source::{consul, vault};
 use quorate_terraform::revision::{LocalModules, VariableFiles};
 use quorate_terraform::template::{self, Lookup, RunTemplates};
-use quorate_terraform::{handler, module_syntax, module_variables, workspace};
+use quorate_terraform::{handler, module_syntax, module_variables, unlisted_providers, workspace};
 
 use super::exit::Exit;
 use super::start_problem::{Impact, StartProblem, format_error_chain};
@@ -100,6 +100,7 @@ pub fn start_problems(
         }
     }
     problems.extend(settings.tasks.iter().flat_map(|task| task_problems(task, settings, env)));
+    problems.extend(settings.tasks.iter().flat_map(|task| provider_warnings(task, settings)));
     if resources.listeners {
         problems.extend(super::registration::unreachable_check_warning(settings).map(StartProblem::warning));
     }
@@ -121,6 +122,24 @@ pub(super) fn task_problems(task: &TaskSpec, settings: &Settings, env: &BTreeMap
         reasons.extend(handler::for_task(&settings.terraform, work, &env).err().map(|error| error.to_string()));
     }
     reasons.iter().map(|reason| cannot_run(task, reason)).collect()
+}
+
+/// Returns warnings about the providers that a task's local module uses without their blocks. A deployment gets them from
+/// its plan instead, which covers any module.
+fn provider_warnings(task: &TaskSpec, settings: &Settings) -> Vec<StartProblem> {
+    let warnings = match &task.work {
+        Work::Terraform(work) if settings.may_run(task) => {
+            unlisted_providers::in_local_module(work, &settings.terraform)
+        }
+        _ => Vec::new(),
+    };
+    warnings.iter().map(|text| StartProblem::warning(format!("task {:?}: {text}", task.name))).collect()
+}
+
+/// Returns why this machine cannot start a task's command, if its program or script is missing.
+pub(super) fn missing_program(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> Option<String> {
+    let Work::Command { argv } = &task.work else { return None };
+    check_command(argv, &run_search_path(task, settings, env)).err().map(|error| error.to_string())
 }
 
 /// Returns the syntax errors in a task's local module, and the variables that do not match the task's.

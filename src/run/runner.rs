@@ -33,6 +33,7 @@ pub mod machine;
 mod manual;
 mod mask;
 mod module;
+mod module_warnings;
 mod output_tail;
 mod outputs;
 mod prepare;

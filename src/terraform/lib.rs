@@ -49,6 +49,7 @@ pub mod state_lock;
 pub mod steps;
 pub mod template;
 pub mod trace_log;
+pub mod unlisted_providers;
 pub mod version;
 pub mod workspace;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::definition::spec::{TaskSpec, TerraformWork, Work};
 use serde_json::Value;
 
 use super::directory::read_regular;
@@ -13,15 +13,31 @@ use super::hcl::reader::{self, Content, Item, SyntaxError, SyntaxErrorKind};
 /// The maximum file size in bytes. Larger files are left for Terraform to check.
 const FILE_MAX: u64 = 8 * 1024 * 1024;
 
+/// The path and text of each configuration file of one module.
+pub(super) type ModuleFiles = Vec<(PathBuf, String)>;
+
 /// Returns the first error in each file, with its location. Empty if the module is not in a local directory.
 pub fn errors(task: &TaskSpec) -> Vec<String> {
     let Work::Terraform(work) = &task.work else { return Vec::new() };
-    let module = Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module));
-    if module.is_absolute() { errors_from(module) } else { Vec::new() }
+    local_directory(work).map(errors_from).unwrap_or_default()
+}
+
+/// Returns the files of a local module and of the local modules that it calls, except those with a syntax error.
+pub(super) fn local_configuration(work: &TerraformWork) -> Vec<ModuleFiles> {
+    local_directory(work).map(|module| read_modules(module).0).unwrap_or_default()
+}
+
+fn local_directory(work: &TerraformWork) -> Option<&Path> {
+    Some(Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module))).filter(|path| path.is_absolute())
 }
 
 fn errors_from(module: &Path) -> Vec<String> {
-    let mut errors = Vec::new();
+    read_modules(module).1
+}
+
+/// Follows the local calls from a module. Returns the valid files, and the errors in the others.
+fn read_modules(module: &Path) -> (Vec<ModuleFiles>, Vec<String>) {
+    let (mut modules, mut errors) = (Vec::new(), Vec::new());
     let mut visited = BTreeSet::new();
     let mut pending = vec![module.to_owned()];
     while let Some(dir) = pending.pop() {
@@ -29,6 +45,7 @@ fn errors_from(module: &Path) -> Vec<String> {
         if !visited.insert(dir.clone()) {
             continue;
         }
+        let mut files = Vec::new();
         for path in configuration_files(&dir) {
             let Ok(bytes) = read_regular(&path, FILE_MAX) else { continue };
             let text = String::from_utf8_lossy(&bytes);
@@ -38,12 +55,14 @@ fn errors_from(module: &Path) -> Vec<String> {
                     let local_sources =
                         sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../"));
                     pending.extend(local_sources.map(|source| dir.join(source)));
+                    files.push((path, text.into_owned()));
                 }
                 Err(error) => errors.push(format!("{} has a syntax error: {error}", path.display())),
             }
         }
+        modules.push(files);
     }
-    errors
+    (modules, errors)
 }
 
 /// The files of a directory that Terraform or OpenTofu reads.

@@ -52,6 +52,7 @@ pub use self::install::{InstallError, Installation, TerraformCli};
 pub use self::lock::{LockFile, unlock_outdated};
 pub use self::placement::{ModuleLayout, MovedModule};
 pub use self::providers::{ProviderStore, Providers, remove_all};
+pub(crate) use self::scan::installed_configuration;
 pub use self::scan::installed_modules_trigger_actions;
 pub use self::sources::{LocalModules, VariableFiles, WriteGuard};
 pub use self::unused::have_same_code;

@@ -6,6 +6,7 @@ mod idle_timeout;
 mod inspections;
 mod outcomes;
 mod pipeline;
+mod programs;
 mod repository;
 mod values;
 

@@ -47,7 +47,7 @@ fn a_cts_configuration_and_its_state_migrate_without_changes() {
 
     let (code, log) = run(&sandbox.command(&["start", "-config-file=config.hcl", "-inspect"]).output().unwrap());
     assert_eq!(code, 0, "{log}");
-    assert_eq!(log.matches("No changes.").count(), TASKS.len(), "{log}");
+    assert_eq!(log.matches("No changes.").count(), 2 * TASKS.len(), "standard output and the log: {log}");
 
     let agent = sandbox.spawn();
     agent.wait_up(TASKS.len());

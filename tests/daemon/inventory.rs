@@ -2,6 +2,7 @@
 
 mod built_in;
 mod filters;
+mod plans;
 
 use std::fs;
 use std::process::Output;

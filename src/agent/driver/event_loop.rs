@@ -14,7 +14,7 @@ use quorate_cluster::{Event, RunSuccess};
 use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, Time};
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
 use quorate_core::registry::{DefinitionDiff, ModuleScans};
-use quorate_core::task::{MemberInput, RunId};
+use quorate_core::task::{MemberInput, RunId, TaskName};
 use quorate_guardian::{Datagram, GuardianEvent, OnDeath};
 use quorate_peer::gossip::PeerEvent;
 use quorate_peer::gossip::command::{Command, ProposeError};
@@ -116,6 +116,8 @@ pub(super) struct EventLoop {
     pending_calls: BTreeMap<CallId, oneshot::Sender<Reply>>,
     completion_tx: mpsc::UnboundedSender<Completion>,
     completion_rx: mpsc::UnboundedReceiver<Completion>,
+    /// The plans of `-inspect`, for [`super::Agent::plans`].
+    plans: watch::Sender<Vec<(TaskName, String)>>,
     /// The member list last passed to the tasks.
     members: Vec<MemberInput>,
     /// The addresses of the other agents, as they were last stored.
@@ -162,12 +164,17 @@ impl EventLoop {
             pending_calls: BTreeMap::new(),
             completion_tx,
             completion_rx,
+            plans: watch::Sender::default(),
             members: Vec::new(),
             address_book: Vec::new(),
         };
         // The API may serve requests before the loop runs, and an empty list of health checks would report ready.
         this.publish();
         this
+    }
+
+    pub(super) fn watch_plans(&self) -> watch::Receiver<Vec<(TaskName, String)>> {
+        self.plans.subscribe()
     }
 
     pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), FatalError> {
@@ -479,6 +486,7 @@ impl EventLoop {
                 Output::RequestRemoval(leader) => {
                     self.peer.control.request_removal(leader, self.local_id.clone()).await;
                 }
+                Output::Inspected(task, plan) => self.plans.send_modify(|plans| plans.push((task, plan))),
                 Output::Finished(Ok(())) => self.coordinator.stop(time()),
                 Output::Finished(Err(reason)) => exit_reason = Some(ExitReason::Failed(reason.to_string())),
                 output => self.execute_sync(output),

@@ -54,10 +54,15 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), hcl: None, run, warnings }))
 }
 
-/// Returns the leader's warnings about a task.
+/// Returns the leader's warnings about a task, and which agents are missing the program of a submitted command.
 pub(super) async fn check(context: &LeaderContext<'_>, task: TaskToCheck) -> ApiResult<Vec<String>> {
     let task_objects = context.handle.task_objects.clone();
-    Ok(runtime::spawn_blocking(move || task_objects.check(&task)).await.map_err(|_| AgentRequestError::Stopping)?)
+    let check = runtime::spawn_blocking(move || (task_objects.check(&task), task));
+    let (mut warnings, task) = check.await.map_err(|_| AgentRequestError::Stopping)?;
+    if let TaskToCheck::Sent(spec) = &task {
+        super::programs::add_warnings(context, spec, &mut warnings).await;
+    }
+    Ok(warnings)
 }
 
 /// Validates a request body, and returns it with the task definition it contains.

@@ -68,7 +68,8 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         let ignored_args = clean(&args.stray.join(", "));
         print_stderr(&format!("==> Warning: this command takes no arguments, these are ignored: {ignored_args}"));
     }
-    let task = read_task_file(file)?.object;
+    let file = read_task_file(file)?;
+    let (upload_warning, task) = (warnings::files_not_uploaded(&file), file.object);
     let name = task.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let display_name = clean(&name);
     let request = json!({"task": &task});
@@ -77,17 +78,16 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         Failure::new(format!("unable to {action} '{display_name}'\n{}", error.to_cts_message()))
     };
     print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
-    let response = send_task(&client, CREATE_TASK.with("run", "inspect"), &request);
-    let inspection: InspectResponse = response
-        .inspect(|value| warnings::print_from_response(&name, value))
-        .and_then(|value| client.deserialize(&value))
-        .map_err(|error| to_failure("generate plan for", &error))?;
+    let plan_failure = |error| to_failure("generate plan for", &error);
+    let response = send_task(&client, CREATE_TASK.with("run", "inspect"), &request).map_err(plan_failure)?;
+    let inspection: InspectResponse = client.deserialize(&response).map_err(plan_failure)?;
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
         clean(&inspection.request_id),
         indented(&pretty(&json!({"task": without_secrets(task.clone())}))),
         indented(&inspection.run.plan)
     ))?;
+    warnings::print_after_plan(&name, upload_warning.as_deref(), &response);
     let question = format!(
         "==> Creating the task will perform the actions described above.\n    Do you want to perform these actions for \
          '{display_name}'?\n     - Deleting the task does not undo them.\n     - They may differ if the task's inputs \

@@ -58,18 +58,24 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
                         For additional help try 'quorate task deploy --help'";
             return Err(Failure::with_exit(Exit::MissingArgument, text));
         }
-        return change_task(flags, Change::Deploy, single_task_name(&args.names, "deploy")?, &DeployRequest::default());
+        return change_task(
+            flags,
+            Change::Deploy,
+            single_task_name(&args.names, "deploy")?,
+            &DeployRequest::default(),
+            None,
+        );
     };
     let task = read_task_file(file)
         .and_then(|task| PackedTask::pack(&task, std::slice::from_ref(&task), &mut git::Checkouts::default()));
     let task = task.map_err(|failure| flags.report_failure(failure))?;
     task.list_files(flags)?;
-    change_task(flags, Change::Deploy, &task.spec.name, &task.request)
+    change_task(flags, Change::Deploy, &task.spec.name, &task.request, task.upload_warning.as_deref())
 }
 
 pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     let name = single_task_name(args.name.as_slice(), "rollback")?;
-    change_task(&args.flags, Change::Rollback(args.number), name, &DeployRequest::default())
+    change_task(&args.flags, Change::Rollback(args.number), name, &DeployRequest::default(), None)
 }
 
 /// Renders the revision change, one line per difference, and the file diffs.

@@ -134,12 +134,20 @@ pub(super) struct ChangeWorkflow<'a> {
     pub(super) flags: &'a Flags,
     pub(super) change: Change,
     pub(super) task: &'a str,
+    /// The result of [`warnings::files_not_uploaded`].
+    pub(super) upload_warning: Option<&'a str>,
 }
 
 /// Runs a command that changes one task.
-pub(super) fn change_task(flags: &Flags, change: Change, task: &str, request: &DeployRequest) -> Result<(), Failure> {
+pub(super) fn change_task(
+    flags: &Flags,
+    change: Change,
+    task: &str,
+    request: &DeployRequest,
+    upload_warning: Option<&str>,
+) -> Result<(), Failure> {
     let client = &Client::without_timeout(&flags.address)?;
-    let workflow = ChangeWorkflow { client, flags, change, task };
+    let workflow = ChangeWorkflow { client, flags, change, task, upload_warning };
     let Some(report) = workflow.run(request)? else { return Ok(()) };
     if flags.json {
         print_stdout(&pretty(&report.json))?;
@@ -204,8 +212,18 @@ impl ChangeWorkflow<'_> {
         during_run(self.task, || recovery::recover_outcome(self)).unwrap_or(report)
     }
 
-    /// Prints a report's plan and revision diff.
+    /// Prints a report's plan and revision diff. The warnings come last, so that they are next to the prompt.
     pub(super) fn show_plan(&self, report: &Report) -> Result<(), Failure> {
+        let result = self.print_plan(report);
+        self.print_warnings(report);
+        result
+    }
+
+    fn print_warnings(&self, report: &Report) {
+        warnings::print_after_plan(self.task, self.upload_warning, &report.json);
+    }
+
+    fn print_plan(&self, report: &Report) -> Result<(), Failure> {
         if report.json["to"].is_null() || matches!(report.outcome, ChangeOutcome::Unchanged | ChangeOutcome::Skipped) {
             return Ok(());
         }
@@ -221,6 +239,7 @@ impl ChangeWorkflow<'_> {
 
     /// Prints the outcome. The first line always states whether the change was stored, even for errors.
     pub(super) fn print_outcome(&self, report: &Report) -> Result<(), Failure> {
+        self.print_warnings(report);
         let Report { outcome, json } = report;
         let task = clean(self.task);
         let verb = self.change.verb();
@@ -347,7 +366,6 @@ impl ChangeWorkflow<'_> {
             Err(ClientError::Api { change: Some(json), .. }) => Value::clone(json),
             _ => json!({"task": self.task}),
         };
-        warnings::print_from_response(self.task, &json);
         let outcome = ChangeOutcome::deserialize(&json["outcome"]).unwrap_or_else(|_| match &response {
             Ok(json) => self.legacy_outcome(json),
             Err(error) => outcome_from_error(error),

@@ -23,7 +23,13 @@ pub(in super::super) struct UpgradeArgs {
 }
 
 pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
-    change_task(&args.flags, Change::Upgrade, single_task_name(&args.names, "upgrade")?, &DeployRequest::default())
+    change_task(
+        &args.flags,
+        Change::Upgrade,
+        single_task_name(&args.names, "upgrade")?,
+        &DeployRequest::default(),
+        None,
+    )
 }
 
 /// The version of each module and provider.

@@ -16,7 +16,7 @@ use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
 use crate::registry::Submission;
-use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName};
+use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
 
 /// The maximum number of retries for an inspection whose executor rejects it or is lost.
 const MAX_INSPECTION_RETRIES: u8 = 8;
@@ -82,6 +82,8 @@ pub(super) struct Callers {
     one_off_runs: BTreeMap<RunId, (CallId, OneOffRun)>,
     /// The results of one-off runs that just finished.
     one_off_results: BTreeMap<RunId, OneOffResult>,
+    /// For each running inspection of a command, the paragraphs about its instances. Only the leader knows them.
+    previews: BTreeMap<RunId, Vec<String>>,
     /// Waiting callers, keyed by run ticket.
     waiters: BTreeMap<u64, Waiter>,
     /// Queued deployments, oldest first.
@@ -149,6 +151,10 @@ impl Callers {
         self.one_off_results.remove(&run)
     }
 
+    pub(super) fn take_preview(&mut self, run: RunId) -> Vec<String> {
+        self.previews.remove(&run).unwrap_or_default()
+    }
+
     pub(super) fn enqueue(&mut self, request: QueuedRequest) {
         self.queued.push(request);
     }
@@ -202,6 +208,13 @@ pub(super) fn with_one_off<T>(
     let result = step(entry.as_mut().map(|(_, one_off)| one_off), state);
     state.term.callers.one_off_runs.extend(entry.map(|entry| (run, entry)));
     result
+}
+
+/// Notes which instances an attempt would add and remove, if it inspects a command.
+pub(super) fn record_preview(start: &StartAttempt, state: &mut State) {
+    if start.kind == RunKind::Inspect && start.spec.module().is_none() {
+        state.term.callers.previews.insert(start.run, state.tasks.waits().preview(start));
+    }
 }
 
 /// Responds to a caller, or registers it as waiting.

@@ -239,6 +239,13 @@ pub struct Plan {
     pub text: String,
 }
 
+impl Plan {
+    /// Adds paragraphs to the end of the text.
+    pub fn append(&mut self, paragraphs: &[String]) {
+        self.text.extend(paragraphs.iter().flat_map(|paragraph| ["\n\n", paragraph]));
+    }
+}
+
 impl From<Option<OneOffResult>> for Plan {
     fn from(result: Option<OneOffResult>) -> Self {
         if let Some(OneOffResult::Plan(plan)) = result { plan } else { Self::default() }
@@ -444,6 +451,8 @@ pub enum Output {
     PrepareDisabled(Vec<TaskSpec>),
     /// Request that the leader at this address remove this agent from the voters.
     RequestRemoval(SocketAddr),
+    /// `-inspect` has this plan for a task.
+    Inspected(TaskName, String),
     /// The agent is done. Shut it down cleanly, or exit with this error.
     Finished(Result<(), SequenceError>),
 }

@@ -52,13 +52,21 @@ impl Sequence {
     }
 
     /// Reports the current task's result and starts the next task. A failure aborts the sequence.
-    pub(super) fn handle_one_off_finished(&mut self, outcome: Outcome, plan: &Plan, state: &mut State) {
+    pub(super) fn handle_one_off_finished(
+        &mut self,
+        outcome: Outcome,
+        mut plan: Plan,
+        preview: &[String],
+        state: &mut State,
+    ) {
         let Some((_, task, kind)) = self.current.take() else { return };
         match ChangeError::check_outcome(outcome) {
             Err(error) => return fail(&task, &error.to_string(), state),
             Ok(()) if kind == RunKind::Prepare => info!(task_name = task.as_str(), "task is disabled, not run"),
             Ok(()) if kind == RunKind::Inspect => {
                 info!(task_name = task.as_str(), "inspection results, plan:\n{}", plan.text);
+                plan.append(preview);
+                state.emit(Output::Inspected(task, plan.text));
             }
             Ok(()) => {}
         }
@@ -79,11 +87,9 @@ impl Sequence {
                 (true, false) => RunKind::Prepare,
                 (false, true) => RunKind::Inspect,
                 (false, false) => {
-                    info!(
-                        task_name = task.as_str(),
-                        plan = "Task is disabled, inspection was skipped.",
-                        "inspection results"
-                    );
+                    let plan = "Task is disabled, inspection was skipped.";
+                    info!(task_name = task.as_str(), plan, "inspection results");
+                    state.emit(Output::Inspected(task, plan.to_owned()));
                     continue;
                 }
             };

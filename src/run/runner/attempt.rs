@@ -23,7 +23,7 @@ use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
 use super::working_dir::WorkingDir;
-use super::{RunOutcome, Runner, boot, speculative};
+use super::{RunOutcome, Runner, boot, module_warnings, speculative};
 
 /// One attempt of a run on this agent.
 pub(super) struct Attempt<'a> {
@@ -281,7 +281,11 @@ async fn execute(
     match work? {
         PreparedWork::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
         // A module run's future is large, and thousands of commands may run concurrently.
-        PreparedWork::Module(module, workspace) => Box::pin(module.execute(&workspace)).await,
+        PreparedWork::Module(module, workspace) => {
+            let mut result = Box::pin(module.execute(&workspace)).await;
+            Box::pin(module_warnings::report(&mut result, module.work, &workspace)).await;
+            result
+        }
     }
 }
 

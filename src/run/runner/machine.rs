@@ -193,6 +193,12 @@ pub fn check_executable(dir: &Path) -> Result<(), MachineError> {
     }
 }
 
+/// Checks that a command's program and script exist. `path` is the search path, or a template that a run renders.
+pub fn check_command(argv: &[String], path: &str) -> Result<(), MachineError> {
+    let program = argv.first().filter(|name| name.contains('/') || !template::is_template(path));
+    program.map_or(Ok(()), |name| check_program(name, path)).and_then(|()| check_script(argv))
+}
+
 /// Checks that the script of a command such as `sh /srv/sync.sh` exists.
 fn check_script(argv: &[String]) -> Result<(), MachineError> {
     let [program, first_arg, ..] = argv else { return Ok(()) };

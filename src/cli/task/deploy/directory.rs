@@ -284,7 +284,13 @@ impl DirectoryDeployment<'_> {
     }
 
     fn workflow<'a>(&'a self, task: &'a PackedTask) -> ChangeWorkflow<'a> {
-        ChangeWorkflow { client: &self.client, flags: self.flags, change: Change::Deploy, task: &task.spec.name }
+        ChangeWorkflow {
+            client: &self.client,
+            flags: self.flags,
+            change: Change::Deploy,
+            task: &task.spec.name,
+            upload_warning: task.upload_warning.as_deref(),
+        }
     }
 
     fn request(&self, task: &PackedTask, has_pending_dependency: bool) -> DeployRequest {

@@ -28,6 +28,8 @@ pub(super) struct PackedTask {
     /// The task definition, with local paths.
     pub(super) spec: TaskSpec,
     pub(super) request: DeployRequest,
+    /// The result of [`warnings::files_not_uploaded`].
+    pub(super) upload_warning: Option<String>,
     /// The module's files.
     files: Vec<String>,
 }
@@ -42,7 +44,12 @@ impl PackedTask {
     ) -> Result<Self, Failure> {
         let mut object = task.object.clone();
         let mut paths: BTreeSet<PathBuf> = config_files(task).collect_set();
-        let mut packed = Self { spec: task.spec.clone(), request: DeployRequest::default(), files: Vec::new() };
+        let mut packed = Self {
+            spec: task.spec.clone(),
+            request: DeployRequest::default(),
+            upload_warning: warnings::files_not_uploaded(task),
+            files: Vec::new(),
+        };
         if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
             let excluded_files: Vec<PathBuf> = all_tasks.iter().flat_map(config_files).collect();
             let module = ModuleUpload::pack(source, Path::new(&directory), &excluded_files).map_err(|error| {

@@ -11,10 +11,12 @@ use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
 use crate::rollout::device::{Device, InstanceList, RoutingFields, routing_fields};
+use crate::rollout::preview::{AppliedInstances, empty_service_warnings};
 use crate::rollout::wait::{
     self, Candidates, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
     WaitStatus,
 };
+use crate::task::StartAttempt;
 use crate::task::holds::Holds;
 use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, TaskState};
@@ -91,6 +93,32 @@ impl WaitHandler<'_> {
         // A task that stopped watching instances keeps its old baseline.
         let baseline = task_state.history.saved().last_success.baseline().filter(|_| !sources.is_empty());
         self.device(task_state, |_| true).list(&sources, baseline.unwrap_or(&BTreeSet::new()), limit)
+    }
+
+    /// Returns the paragraphs that a command's plan has about the instances of this attempt.
+    pub(crate) fn preview(&self, start: &StartAttempt) -> Vec<String> {
+        let latest = |spec: &TaskSpec, query: &Query| Some(self.sources.latest_result(spec, query)?.data.instances());
+        // A task that stopped watching instances keeps its old baseline.
+        let task_state =
+            self.task_states.get(&start.task).filter(|it| it.definition.queries.iter().any(Query::lists_instances));
+        if task_state.is_none() && !start.spec.queries().iter().any(Query::lists_instances) {
+            return Vec::new();
+        }
+        let applied = task_state.map_or_else(AppliedInstances::default, |it| AppliedInstances {
+            versions: self.device(it, |_| true).versions,
+            baseline: it.history.saved().last_success.baseline(),
+            listed: it
+                .definition
+                .queries
+                .iter()
+                .filter_map(|query| latest(&it.definition.spec, query))
+                .flatten()
+                .collect(),
+        });
+        let planned: Vec<_> = start.inputs.data.values().flat_map(|data| data.instances()).collect();
+        let mut paragraphs = vec![applied.describe_changes(&planned)];
+        paragraphs.extend(empty_service_warnings(&start.spec, |query| latest(&start.spec, query)));
+        paragraphs
     }
 
     /// The instances that these tasks may have, and those that their sources list.
