@@ -13,6 +13,30 @@ fn agents_started_together_agree_on_the_lowest_id_under_epoch_1() {
 }
 
 #[test]
+fn new_agents_with_the_same_id_report_it_until_one_is_renamed() {
+    let mut site = site();
+    site[2].id = "a2".to_owned();
+    site.start_all();
+    for number in 0..3 {
+        site.wait_view(number, "the duplicate is reported instead of the seed list", |view| {
+            view.alarms.iter().any(|alarm| alarm.contains("use the same ID, a2"))
+                && view.reason.contains("a2 is a duplicate ID")
+                && !view.reason.contains("`join`")
+        });
+    }
+    assert!(String::from_utf8_lossy(&site.command(0, &["status"]).stdout).contains("use the same ID, a2"));
+
+    site[2].kill();
+    std::fs::remove_dir_all(site[2].dir.join("data")).unwrap();
+    site[2].id = "a3".to_owned();
+    site.start(2);
+    for number in 0..3 {
+        site.wait_view(number, "the alarm clears", |view| view.alarms.iter().all(|alarm| !alarm.contains("same ID")));
+    }
+    agree(site);
+}
+
+#[test]
 fn agents_started_one_by_one_from_the_highest_find_a_seed_given_by_host_name() {
     let mut site = site();
     site.join[0] = format!("localhost:{}", site[0].gossip.port());

@@ -41,6 +41,9 @@ const JOIN_ONLY_REASON: &str =
 /// The alarm key prefix for a member of another cluster, followed by its ID.
 pub(crate) const OTHER_CLUSTER_ALARM: &str = "cluster:";
 
+/// The alarm key prefix for an ID that two new agents use.
+const DUPLICATE_ALARM: &str = "duplicate:";
+
 /// The version of the initial voter set, which is below every epoch and identical on every initial voter.
 const BOOTSTRAP_VERSION: WriteVersion = WriteVersion { epoch: Epoch(0), seq: Seq(1) };
 
@@ -59,6 +62,16 @@ fn cluster_id(proposal: &Proposal) -> ClusterId {
     let mut id = [0; 16];
     id.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..16]);
     ClusterId(id)
+}
+
+/// Raises an alarm for as long as two new agents send bootstrap messages with this ID. Neither is a voter yet, so
+/// neither is stopped. The first text stays, because a third duplicate would change it with every message.
+pub(super) fn report_duplicate(node: &mut Node, id: &MemberId, agents: &str, now: Now) {
+    let key = format!("{DUPLICATE_ALARM}{id}");
+    if !node.outputs.alarms.contains_key(&key) {
+        node.outputs.alarm(&key, format!("{agents}: restart one with a unique `id` and an empty data directory"));
+    }
+    node.outputs.alarm_expiry.insert(key, now.mono + BOOTSTRAP_TTL);
 }
 
 /// The fields of [`Body::Found`].
@@ -250,6 +263,7 @@ impl BootstrapMachine {
         }
         let f = self;
         let me = &node.me;
+        let duplicate = node.outputs.alarms.keys().find_map(|key| key.strip_prefix(DUPLICATE_ALARM));
         let mut candidates: BTreeMap<&MemberId, Instance> = BTreeMap::from([(&me.id, me.instance)]);
         let mut problems = Vec::new();
         for (id, peer) in &f.new_peers {
@@ -291,7 +305,7 @@ impl BootstrapMachine {
             }
         }
         if problems.len() > mismatch_count {
-            problems.push(MISSING_SEED_HINT.to_owned());
+            problems.push(duplicate.map_or(MISSING_SEED_HINT.to_owned(), |id| format!("{id} is a duplicate ID")));
         }
         if !problems.is_empty() {
             return Err(format!("bootstrapping: {}", problems.join("; ")));
@@ -352,6 +366,10 @@ impl BootstrapMachine {
         if is_same_proposal && self.acceptances.is_durable {
             self.acceptances.members.extend(message.acceptances);
             self.acceptances.members.insert(from.id.clone());
+        }
+        if let Some(other) = self.new_peers.get(&from.id).filter(|it| it.instance != from.instance && it.addr != addr) {
+            let text = format!("the agents at {} and {addr} use the same ID, {}", other.addr, from.id);
+            report_duplicate(node, &from.id, &text, now);
         }
         let peer = BootstrapPeer {
             instance: from.instance,

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use quorate_proto::message::{Body, Header, Process, Voter};
 use quorate_proto::{Instance, MemberId, WriteVersion};
 
+use super::bootstrap;
 use crate::Now;
 use crate::leadership::admission::replaced;
 use crate::leadership::election::Election;
@@ -66,6 +67,9 @@ pub(crate) fn handle_own_id(
         if *instance == other_instance {
             handle_notification(node, election, &header.from.id, other_instance, header.voters, now);
         }
+    } else if !node.is_formed() && matches!(body, Body::Found { .. }) {
+        let text = format!("this agent and the one at {addr} use the same ID, {}", node.me.id);
+        bootstrap::report_duplicate(node, &header.from.id, &text, now);
     } else if node.is_voter() {
         // Otherwise this may be the agent itself, before it lost its disk.
         let me = Voter { id: node.me.id.clone(), instance: node.me.instance };
