@@ -20,9 +20,9 @@ def sections(page: str, language: str) -> dict[str, list[str]]:
     return found
 
 
-def blocks(language: str) -> dict[str, str]:
-    """The README's code in this language below each heading."""
-    return {heading: "".join(code) for heading, code in sections("README.md", language).items()}
+def blocks(page: str, language: str) -> dict[str, str]:
+    """A page's code in this language below each heading."""
+    return {heading: "".join(code) for heading, code in sections(page, language).items()}
 
 
 def follow(block: str) -> None:

@@ -1,4 +1,4 @@
-"""What the README expects its reader to have: a workstation with the package, and Consul on every machine."""
+"""What docs/secure-cluster.md expects its reader to have: a workstation with the package, and Consul on every machine."""
 
 import os
 import shlex

@@ -105,7 +105,7 @@ fn a_new_instance_is_followed_through_the_graph() {
     ] {
         browser.go(&page(&site, 0, route));
         browser.wait_for(says);
-        // The README's screenshots.
+        // The manual's screenshots.
         if let Some(dir) = std::env::var_os("SCREENSHOTS") {
             browser.resize(1200, height);
             fs::write(Path::new(&dir).join(file), browser.screenshot()).unwrap();

@@ -17,7 +17,7 @@ from ..workstation import CONSUL_AGENT
 
 
 class ConsulAcls:
-    """The ACLs of the Consul that the tasks watch. At first, anonymous requests can do what the README needs."""
+    """The ACLs of the Consul that the tasks watch. At first, anonymous requests can do what the first task needs."""
 
     MANAGEMENT_TOKEN = str(uuid.uuid4())
     # Without caching, a change takes effect on all Consul agents at once. The `agent` token is for their own nodes.
@@ -26,7 +26,7 @@ class ConsulAcls:
         f'tokens {{ master = "{MANAGEMENT_TOKEN}", agent = "{MANAGEMENT_TOKEN}" }} }}'
     )
     ANONYMOUS = "00000000-0000-0000-0000-000000000002"
-    # The README's module uses a key as its device.
+    # The first task's module uses a key as its device.
     BALANCER_RULE = 'key_prefix "balancer/" { policy = "write" }'
 
     def __init__(self) -> None:
