@@ -48,6 +48,14 @@ def default_binary() -> str:
     return str(REPO / run(REPO / "scripts/binary").strip())
 
 
+def provider_mirror(directory: Path, provider: str) -> dict[str, str]:
+    """Fetches a Terraform provider. Returns the environment in which Terraform installs it without a registry."""
+    mirror = Path(run(REPO / "scripts/fetch/conda", f"terraform-provider-{provider}").strip(), "plugins")
+    cli_config = directory / "terraform.rc"
+    cli_config.write_text(f'provider_installation {{\n filesystem_mirror {{ path = "{mirror}" }}\n}}\n')
+    return {"TF_CLI_CONFIG_FILE": str(cli_config), "CHECKPOINT_DISABLE": "1"}
+
+
 def until(
     what: str,
     condition: Callable[[], T | None],
