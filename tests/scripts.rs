@@ -43,6 +43,11 @@ fn pipeline() {
 }
 
 #[test]
+fn write_a_task() {
+    passes("scripts/suites/write-a-task");
+}
+
+#[test]
 fn inventories() {
     passes("scripts/suites/inventories http-sd");
 }

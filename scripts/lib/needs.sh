@@ -71,6 +71,9 @@ prepare() {
         # The browser tests prefer this smaller program, which Ubuntu does not package.
         command -v chromium-headless-shell >/dev/null || install chromium-headless-shell
     fi
+    if is_wanted named; then
+        tools named:bind9 dig:bind9-dnsutils nsupdate:bind9-dnsutils jq
+    fi
     lacks python3 || skip_python_launcher
     if ! command -v terraform >/dev/null 2>&1 && ! command -v tofu >/dev/null 2>&1; then
         say "fetching OpenTofu"
@@ -94,7 +97,7 @@ prepare() {
     ! is_wanted kubernetes-validate || scripts/fetch/kubernetes-validate >/dev/null 2>&1 || missing+=(kubernetes-validate)
     local package
     for package in actionlint biome docker-compose lychee mdbook nomad vault opentofu \
-        terraform-provider-archive terraform-provider-consul terraform-provider-local terraform-provider-null; do
+        terraform-provider-archive terraform-provider-consul terraform-provider-dns terraform-provider-local terraform-provider-null; do
         ! is_wanted "$package" || scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done
     ! is_wanted newest-terraform || scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)
