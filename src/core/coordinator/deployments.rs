@@ -64,6 +64,8 @@ pub(super) fn plan(
     if let Some(progress) = batch::skip_response(&submission, options, cx.state)? {
         return Ok(progress);
     }
+    // A member that rejected another definition must judge this one itself.
+    cx.state.tasks.executors().forget_rejections(task);
     aliases::check(&submission, task, cx.state)?;
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {

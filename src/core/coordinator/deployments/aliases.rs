@@ -20,7 +20,7 @@ pub(in crate::coordinator) fn check(
         }
         let rejection = tasks.rejection_by_all(run_name, spec, state.time.moment().mono);
         if rejection.is_some_and(|reason| reason.contains(&Providers::missing_block_reason(id))) {
-            // During the backoff, the leader would plan a corrected deployment itself, without the block.
+            // The task's current revision must not wait for the backoff.
             state.tasks.executors().forget_rejections(run_name);
             return Err(RegistryError::UndefinedExecutorAlias(spec.name.clone(), id.clone()));
         }
