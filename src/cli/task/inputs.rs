@@ -73,7 +73,10 @@ pub(super) fn render(body: &InputsBody, view: View) -> String {
         return "\nThe task has no inputs except its variables.\n".to_owned();
     }
     for (variable, value) in &body.inputs {
-        let entries: Vec<(&String, &Value)> = value.as_object().into_iter().flatten().collect();
+        // `added` and `removed` are lists of instances, and the other variables are maps.
+        let listed = value.as_array().into_iter().flatten().map(|it| (it["id"].as_str().unwrap_or_default(), it));
+        let keyed = value.as_object().into_iter().flatten().map(|(key, it)| (key.as_str(), it));
+        let entries: Vec<(&str, &Value)> = listed.chain(keyed).collect();
         let mut table = Table::new(&[variable.to_uppercase().as_str(), ""]);
         for (key, entry) in entries.iter().take(ROWS_MAX) {
             table.row(vec![plain(key), plain(truncate(&clean(&format_value(entry)), WIDTH))]);
@@ -119,6 +122,7 @@ mod tests {
             "services": {"web.n1.dc1": {"name": "web", "address": "10.0.0.7", "port": 80, "status": "passing", "node": "n1"}},
             "consul_kv": {"cfg/size": "big"},
             "catalog_services": {},
+            "removed": [{"id": "web-9", "name": "web", "address": "10.0.0.9", "port": 80, "status": "passing", "node": "n1"}],
         });
         let body = InputsBody {
             request_id: String::new(),
@@ -130,6 +134,7 @@ mod tests {
         let text = render(&body, View::PIPED);
         assert!(text.contains("No response yet for service \"api\"\n"), "{text}");
         assert!(text.contains("web.n1.dc1  web 10.0.0.7:80 passing\n") && text.contains("cfg/size   big\n"), "{text}");
+        assert!(text.contains("web-9    web 10.0.0.9:80 passing\n"), "{text}");
     }
 
     #[test]
