@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::RolloutOrder;
-use crate::definition::{Instance, TaskSpec};
+use super::{DependencyNode, RolloutOrder};
+use crate::definition::{Instance, Query, TaskSpec};
 use crate::ids::TaskName;
-use crate::rollout::progress::{DependencyProgress, ListedInstance, entries};
+use crate::rollout::instances::Instances;
+use crate::rollout::progress::{DependencyProgress, ListedInstance, Provenance, entries, group_by_query};
 
 /// The instances that a command must add to its device and remove from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +60,30 @@ impl RolloutOrder {
             added: added.filter_map(&mut convert).collect(),
             removed: removed.filter_map(&mut convert).collect(),
         })
+    }
+
+    /// Starts the record of a task that just got `changes` with the instances of its earlier runs, so that its first
+    /// lists remove those that are gone.
+    pub(crate) fn start_changes<'a>(&mut self, task: &TaskSpec, applied: impl Iterator<Item = &'a Instance>) {
+        let is_new = |node: &&DependencyNode| {
+            node.progress.provenance == Provenance::New && node.progress.possibly_applied().next().is_none()
+        };
+        let Some(node) = self.nodes.get(&task.name).filter(is_new) else { return };
+        let (inputs, all_queries) = (&node.position.queries, task.queries());
+        let mut by_query = BTreeMap::<Query, Vec<Instance>>::new();
+        for instance in applied {
+            // An instance that only triggers the task was never passed to it.
+            let is_watched = all_queries.iter().any(|query| query.may_list(&instance.name));
+            let query = inputs.iter().find(|query| query.may_list(&instance.name));
+            if let Some(query) = query.or(inputs.first().filter(|_| !is_watched)) {
+                by_query.entry(query.clone()).or_default().push(instance.clone());
+            }
+        }
+        let by_query: Vec<_> =
+            by_query.into_iter().map(|(query, it)| (query, Instances::new(it.into(), None))).collect();
+        if !by_query.is_empty() {
+            self.update(&task.name, |progress| progress.join_chain(group_by_query(entries(&by_query))));
+        }
     }
 
     /// Records that a task's device may have lost any instance, so that each attempt adds all until one succeeds.

@@ -106,6 +106,17 @@ fn turning_on_changes_runs_the_command_although_its_fingerprint_is_the_same() {
 }
 
 #[test]
+fn turning_on_changes_removes_what_earlier_runs_applied() {
+    let mut world = applied(vec![without_retry(on_services("t", &["web"]))]);
+    world.register("a:1 c:1");
+    world.end("t", failure());
+    world.replace(vec![TaskSpec { condition: on_services("t", &["db"]).condition, ..ipam() }]);
+    world.tasks.definitions().handle_reload([&"t".into()], world.now);
+    world.data(&service("db"), listed("x:1"));
+    assert_eq!(world.end_with_lists(Outcome::Success), "-a:1 -b:1 -c:1 +x:1");
+}
+
+#[test]
 fn instances_that_only_trigger_the_task_are_in_neither_list() {
     let services = |name| Services::Names(vec![named(name)]);
     let condition = Condition::Services { services: services("db"), use_as_module_input: false };
