@@ -117,6 +117,7 @@ pub(super) fn settings(
     let tasks = task::tasks(raw, &context, config_context, problems);
     let blocks = rollout::blocks(raw, context.timezone.as_deref(), problems);
     rollout::check_references(raw, &tasks, &blocks, problems);
+    run_options::warn_overridden_flags(raw.run_env.as_ref(), problems);
     rollout::warn_ignored_cli_args(&tasks, config_context, problems);
     paths::check_created_paths(raw, config_context, problems);
     paths::check_overlaps(raw, &tasks, &data_dir, config_context, problems);

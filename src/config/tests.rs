@@ -63,6 +63,7 @@ fn a_command_gets_a_warning_only_for_settings_without_effect() {
     for (settings, warning) in [
         ("skip_unchanged = true", "`skip_unchanged = true` has no effect"),
         ("skip_unchanged = false", ""),
+        ("run_env { set { TF_CLI_ARGS = \"-refresh=false\" } }", ""),
         ("drift { every = \"1m\" action = \"correct\" }", ""),
         ("policy { retry_later_cap = \"5m\" }", ""),
         ("policy { retry_later_cap = \"5m\" retries = 0 }", "does not run again automatically"),

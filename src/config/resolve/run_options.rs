@@ -29,6 +29,9 @@ const OVERRIDDEN_FLAGS: [(&str, &str); 2] = [("-parallelism", "parallelism"), ("
 
 /// Resolves a task's run options. `work` is the task's module or command.
 pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems: &mut Diagnostics) -> RunOptions {
+    if let Work::Terraform(_) = work {
+        warn_overridden_flags(task.run_env.as_ref(), problems);
+    }
     RunOptions {
         env: run_env(task.run_env.as_ref(), problems),
         run_as: task.run_as.as_ref().and_then(|raw| run_as(raw, problems)),
@@ -211,16 +214,22 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Diagnosti
         } else if !is_valid_name || value.value.contains('\0') {
             let message = format!("{name:?} cannot be set as an environment variable");
             problems.add(Diagnostic::error(message).at(&value.key, "expected NAME = \"value\""));
-        } else if name.starts_with("TF_CLI_ARGS") {
-            for (flag, key) in OVERRIDDEN_FLAGS.iter().filter(|(flag, _)| value.value.contains(flag)) {
-                let warning = Diagnostic::warning(format!("{flag} in {name} has no effect on a task with a `module`"));
-                let help = format!("set `{key}` in the task");
-                problems.add(warning.at(&value.key, "the agent's own flag takes precedence").help(help));
-            }
         }
     }
     let set = set.map(|(name, value)| (name.clone(), value.value.clone())).collect_map();
     Some(RunEnv { inherit, names, set })
+}
+
+/// Warns about Terraform flags in a `run_env` that the agent overrides when it runs a module.
+pub(super) fn warn_overridden_flags(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Diagnostics) {
+    let set = raw.iter().flat_map(|raw| &raw.value.set).flat_map(|set| &set.value);
+    for (name, value) in set.filter(|(name, _)| name.starts_with("TF_CLI_ARGS")) {
+        for (flag, key) in OVERRIDDEN_FLAGS.iter().filter(|(flag, _)| value.value.contains(flag)) {
+            let warning = Diagnostic::warning(format!("{flag} in {name} has no effect on a task with a `module`"));
+            let help = format!("set `{key}` in the task");
+            problems.add(warning.at(&value.key, "the agent's own flag takes precedence").help(help));
+        }
+    }
 }
 
 /// Reads `user` or `user:group`, as names or numbers.

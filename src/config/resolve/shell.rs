@@ -8,6 +8,10 @@ const INTERPRETERS: [&str; 20] = [
     "sh", "ash", "bash", "dash", "ksh", "zsh", "ssh", "su", "tmux", "watch", "parallel", "awk", "envsubst", "expr",
     "find", "grep", "jq", "perl", "sed", "test",
 ];
+/// The flags after which other programs expect a script.
+const SCRIPT_FLAGS: [&str; 2] = ["-c", "-Command"];
+/// The start of the environment variables that every run has.
+const VARIABLES: [&str; 3] = ["QUORATE_", "HOME", "PATH"];
 /// The commands that exist only in a shell.
 const BUILTINS: [&str; 7] = [".", "cd", "eval", "exec", "exit", "export", "source"];
 
@@ -20,9 +24,15 @@ pub(super) fn as_list(line: &str) -> String {
 
 /// Warns if a list has shell syntax that its program would receive as text.
 pub(super) fn warn_if_literal(argv: &[String], span: &Span, problems: &mut Diagnostics) {
-    let is_command_line = argv.first().is_some_and(|program| program.contains(' ') && needs_shell(program));
-    let mut arguments = argv.iter().take_while(|it| !INTERPRETERS.contains(&it.rsplit('/').next().unwrap_or_default()));
-    if is_command_line || arguments.any(|argument| is_operator(argument) || has_variable(argument)) {
+    let program_words = argv.first().into_iter().flat_map(|program| program.split(' '));
+    let words: Vec<&str> = program_words.chain(argv.iter().skip(1).map(String::as_str)).collect();
+    let is_interpreter = |word: &str| INTERPRETERS.contains(&word.rsplit('/').next().unwrap_or_default());
+    let mut pairs = words.windows(2).take_while(|pair| !is_interpreter(pair[0]) && !SCRIPT_FLAGS.contains(&pair[0]));
+    // The value of a flag may be a separator such as `|`.
+    let is_syntax = |previous: &str, word: &str| {
+        has_variable(word) || is_operator(word) && (word.len() > 1 || !previous.starts_with('-'))
+    };
+    if pairs.any(|pair| is_syntax(pair[0], pair[1])) {
         // The arguments may have secrets, so the message does not repeat them.
         let warning = Diagnostic::warning("`command` has shell syntax, but runs without a shell");
         let help = r#"for &&, pipes, redirections and variables, write command = ["sh", "-c", "COMMAND LINE"]"#;
@@ -48,8 +58,9 @@ fn is_operator(argument: &str) -> bool {
         || target.is_some_and(|target| target.is_empty() || target.starts_with(['/', '&']) || target.starts_with("./"))
 }
 
-/// Whether an argument is one word with an environment variable, such as `@$QUORATE_INPUT` or `${HOME}/pool`.
+/// Whether an argument is one word with a variable that every run has, such as `@$QUORATE_INPUT` or `${HOME}/pool`. Other
+/// names after a `$` may be part of a password or a topic.
 fn has_variable(argument: &str) -> bool {
-    let is_name = |text: &str| text.trim_start_matches('{').starts_with(|c: char| c.is_ascii_uppercase());
+    let is_name = |text: &str| VARIABLES.iter().any(|name| text.trim_start_matches('{').starts_with(name));
     argument.split('$').skip(1).any(is_name) && is_plain(&argument.replace(['$', '{', '}'], ""))
 }

@@ -52,6 +52,9 @@ fn shell_syntax_in_a_list_is_only_a_warning() {
         (r#"["/opt/my tools/render", "<pool/>", "http://a/?b&c", "$.name", "a > b"]"#, false),
         (r#"["sudo", "/bin/sh", "-c", "$HOOK"]"#, false),
         (r#"["ssh", "lb", "render", "&&", "reload"]"#, false),
+        (r#"["psql", "-F", "|", "--sep", ";"]"#, false),
+        (r#"["/opt/My App (x86)/run", "admin:Pa$Sword1", "$SYS/x"]"#, false),
+        (r#"["flock", "lock", "-c", "$HOME/sync"]"#, false),
         (r#"["find", ".", "-exec", "rm", "{}", ";"]"#, false),
     ] {
         for text in [
