@@ -56,6 +56,7 @@ fn a_command_for_one_agent_or_another_cluster_never_fails_over() {
 #[test]
 fn a_lost_response_is_retried_for_reads_but_not_for_writes() {
     let live = FakeApi::start(answers);
+    // Closes its port, without a response, at the first request that is not a health check.
     let dying_agent = || {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -2,12 +2,13 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use test_support::request::Request;
+use test_support::server::{Recorder, Response};
 use test_support::{free_port, quorate};
 
 mod failover;
@@ -390,29 +391,16 @@ fn answers(request: &Request) -> (u16, Value) {
 /// A mock API that serves one request per connection from a handler function.
 struct FakeApi {
     url: String,
-    seen: Arc<Mutex<Vec<Request>>>,
+    server: Recorder,
 }
 
 impl FakeApi {
     fn start(answer: impl Fn(&Request) -> (u16, Value) + Send + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let log = seen.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let stream = stream.unwrap();
-                let request = Request::read(&stream).expect("a whole request");
-                let (status, body) = answer(&request);
-                log.lock().unwrap().push(request);
-                let body = body.to_string();
-                let head =
-                    format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
-                // The client may be gone, like a killed watch.
-                drop((&stream).write_all(format!("{head}{body}").as_bytes()));
-            }
+        let server = Recorder::start(move |request| {
+            let (status, body) = answer(request);
+            Response::new(status, body.to_string())
         });
-        Self { url, seen }
+        Self { url: server.url(), server }
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -436,7 +424,7 @@ impl FakeApi {
     }
 
     fn seen(&self) -> Vec<Request> {
-        self.seen.lock().unwrap().clone()
+        self.server.requests()
     }
 }
 

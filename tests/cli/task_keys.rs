@@ -1,7 +1,6 @@
 //! Every task key is either rejected in a task file, or reaches a real agent and comes back unchanged.
 
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use quorate::config::task_keys::{self, FILE_ONLY};
@@ -9,6 +8,7 @@ use quorate::config::task_object::to_hcl;
 use quorate::config::{TaskFileError, task_file};
 use serde_json::{Value, json};
 use test_support::request::Request;
+use test_support::server::{Response, serve};
 use test_support::{Consul, Sandbox};
 
 use super::{FakeApi, code, stderr};
@@ -265,18 +265,11 @@ fn without(mut task: Value, key: &str) -> Value {
 
 /// Serves a directory as version 1.2.3 of every module, with Terraform's module registry protocol.
 fn serve_module(directory: PathBuf) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().map(Result::unwrap) {
-            let Some(request) = Request::read(&stream) else { continue };
-            let (head, body) = if request.path.ends_with("/versions") {
-                ("200 OK".to_owned(), r#"{"modules": [{"versions": [{"version": "1.2.3"}]}]}"#)
-            } else {
-                (format!("204 No Content\r\nX-Terraform-Get: file://{}", directory.display()), "")
-            };
-            drop(write!(stream, "HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{body}"));
+    serve(move |request| {
+        if request.path.ends_with("/versions") {
+            Response::new(200, r#"{"modules": [{"versions": [{"version": "1.2.3"}]}]}"#)
+        } else {
+            Response::new(204, "").header("X-Terraform-Get", &format!("file://{}", directory.display()))
         }
-    });
-    address
+    })
 }

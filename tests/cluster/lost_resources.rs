@@ -1,13 +1,13 @@
 //! A real provider fails while it creates an object on a simulated device.
 
 use std::fs;
-use std::io::Write as _;
-use std::net::TcpListener;
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use test_support::request::Request;
+use test_support::server::{Response, accept};
 
 use crate::device::DeviceSite;
 
@@ -26,10 +26,10 @@ enum Fault {
 }
 
 /// Serves Consul's API for prepared queries, and keeps their number in the file `objects`.
-fn serve(listener: &TcpListener, fault: Fault, dir: &Path) {
+fn serve(fault: Fault, dir: PathBuf) -> SocketAddr {
     let (mut fault, mut count) = (Some(fault), 0);
-    for mut stream in listener.incoming().flatten() {
-        let Some(request) = Request::read(&stream) else { continue };
+    accept(move |stream| {
+        let Some(request) = Request::read(&stream) else { return Ok(()) };
         let is_creation = request.method == "POST";
         count += u32::from(is_creation && !matches!(fault, Some(Fault::Rejected)));
         fs::write(dir.join("objects"), count.to_string()).unwrap();
@@ -38,14 +38,14 @@ fn serve(listener: &TcpListener, fault: Fault, dir: &Path) {
             Some(Fault::NotListed) => (404, json!("Query not found")),
             Some(Fault::Rejected) => (500, json!("the device is busy")),
             Some(Fault::Crash) => {
-                kill_providers(dir);
-                continue;
+                kill_providers(&dir);
+                return Ok(());
             }
             None => (200, if is_creation { rule } else { json!([rule]) }),
         };
-        let headers = "Connection: close\r\nX-Consul-Index: 1\r\nX-Consul-LastContact: 0";
-        write!(stream, "HTTP/1.1 {status} Status\r\n{headers}\r\n\r\n{body}").unwrap_or_default();
-    }
+        let response = Response::new(status, body.to_string());
+        response.header("X-Consul-Index", "1").header("X-Consul-LastContact", "0").write(&stream)
+    })
 }
 
 /// Kills the providers that run in this test's directory.
@@ -65,15 +65,13 @@ fn options(lost_apply: &str) -> String {
 
 fn started(fault: Fault, options: &str) -> DeviceSite {
     let mut net = DeviceSite::new(1, "consul", RULE, options);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, dir) = (listener.local_addr().unwrap(), net.site.path().canonicalize().unwrap());
+    let address = serve(fault, net.site.path().canonicalize().unwrap());
     let provider = format!(
         "terraform_provider \"consul\" {{ address = \"{address}\" datacenter = \"dc1\" }}\n\
          driver \"terraform\" {{\n required_providers {{\n \
          consul = {{ source = \"registry.terraform.io/hashicorp/consul\" }}\n }}\n}}\n"
     );
     net.site.shape.more += &provider;
-    std::thread::spawn(move || serve(&listener, fault, &dir));
     net.site.bootstrap();
     net
 }

@@ -1,39 +1,28 @@
 //! Notifications to an external receiver, across a failover. Profile `calm`.
 
-use std::io::Write;
-use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use rustix::process::Signal;
 use serde_json::Value;
 use test_support::request::Request;
+use test_support::server::{Response, accept};
 use test_support::{Site, eventually};
 
 /// The received requests: lowercase headers and the body.
 type Received = Arc<Mutex<Vec<(String, Value)>>>;
 
-/// Receives notifications, and responds to the first one with 503.
+/// Receives notifications, and responds to the first one with 503. Records each only after its response was sent.
 fn receiver() -> (u16, Received) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
     let received = Received::default();
     let kept = received.clone();
-    std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let is_first = kept.lock().unwrap().is_empty();
-            if let Some(one) = stream.ok().and_then(|stream| take(&stream, is_first)) {
-                kept.lock().unwrap().push(one);
-            }
-        }
+    let addr = accept(move |stream| {
+        let is_first = kept.lock().unwrap().is_empty();
+        let Some(Request { head, body, .. }) = Request::read(&stream) else { return Ok(()) };
+        Response::new(if is_first { 503 } else { 204 }, "").write(&stream)?;
+        kept.lock().unwrap().push((head, serde_json::from_slice(&body)?));
+        Ok(())
     });
-    (port, received)
-}
-
-fn take(mut stream: &TcpStream, is_refused: bool) -> Option<(String, Value)> {
-    let Request { head, body, .. } = Request::read(stream)?;
-    let status = if is_refused { "503 Service Unavailable" } else { "204 No Content" };
-    write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
-    Some((head, serde_json::from_slice(&body).ok()?))
+    (addr.port(), received)
 }
 
 fn ids(received: &Received, kind: &str) -> Vec<String> {

@@ -1,8 +1,7 @@
 //! Traces of runs, as a collector gets them: the protobuf is decoded with the messages of OpenTelemetry. Profile `calm`.
 
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -10,7 +9,7 @@ use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message as _;
-use test_support::request::Request;
+use test_support::server::{Response, serve_concurrently};
 use test_support::{Site, Task, eventually};
 
 /// What a collector received: lowercase request headers, resource attributes, and all spans.
@@ -26,32 +25,20 @@ struct Received {
 type Collector = Arc<Mutex<Received>>;
 
 fn collector() -> (u16, Collector) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
     let received = Collector::default();
     let kept = received.clone();
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let kept = kept.clone();
-            std::thread::spawn(move || while take(&stream, &kept).is_some() {});
-        }
-    });
-    (port, received)
-}
-
-fn take(mut stream: &TcpStream, kept: &Mutex<Received>) -> Option<()> {
-    let Request { head, body, .. } = Request::read(stream)?;
-    let request = ExportTraceServiceRequest::decode(body.as_slice()).expect("a request of OTLP");
-    {
+    let addr = serve_concurrently(move |request| {
+        let export = ExportTraceServiceRequest::decode(request.body.as_slice()).expect("a request of OTLP");
         let mut kept = kept.lock().unwrap();
-        kept.heads.push(head);
-        kept.bytes.extend(&body);
-        for spans in request.resource_spans {
+        kept.heads.push(request.head.clone());
+        kept.bytes.extend(&request.body);
+        for spans in export.resource_spans {
             kept.resources.push(texts(&spans.resource.unwrap_or_default().attributes));
             kept.spans.extend(spans.scope_spans.into_iter().flat_map(|scope| scope.spans));
         }
-    }
-    write!(stream, "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n").ok()
+        Response::new(200, "").header("Content-Type", "application/x-protobuf").keep_alive()
+    });
+    (addr.port(), received)
 }
 
 fn texts(attributes: &[KeyValue]) -> BTreeMap<String, String> {

@@ -3,22 +3,16 @@
 //! Node checks belong to `default`. The check list and the node dump show only the checks of the requested namespace.
 
 use std::io::{self, BufReader};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 
 use serde_json::Value;
+use test_support::server::accept_concurrently;
 
 use super::newer::Message;
 
 /// Starts a proxy for the Consul at this port, and returns its address. It runs until the test process exits.
 pub(crate) fn proxy(consul: u16) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            std::thread::spawn(move || forward(client, consul));
-        }
-    });
-    address
+    accept_concurrently(move |client| forward(client, consul)).to_string()
 }
 
 fn forward(client: TcpStream, consul: u16) -> io::Result<()> {

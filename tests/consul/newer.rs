@@ -7,11 +7,12 @@
 //! - A stream without a token can keep stale permissions, because Consul finds a changed token's streams by its secret.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
+use test_support::server::accept_concurrently;
 
 use super::agent::ROOT;
 
@@ -32,16 +33,9 @@ struct Streams {
 impl Newer {
     /// Starts a proxy for the Consul at this port, with one upstream connection per client connection.
     pub(crate) fn before(consul: u16) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let newer = Self { port: listener.local_addr().unwrap().port(), streams: Arc::default() };
-        let streams = Arc::clone(&newer.streams);
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let streams = Arc::clone(&streams);
-                std::thread::spawn(move || forward(client, consul, &streams));
-            }
-        });
-        newer
+        let streams = Arc::<Streams>::default();
+        let shared = Arc::clone(&streams);
+        Self { port: accept_concurrently(move |client| forward(client, consul, &shared)).port(), streams }
     }
 
     /// Returns how many streaming responses contained instances.

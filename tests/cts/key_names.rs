@@ -1,9 +1,10 @@
 //! Consul 1.21.5 responds with 500 to every key with a colon, which includes the keys of Terraform workspaces.
 
 use std::io::{self, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 
 use test_support::request::Request;
+use test_support::server::accept_concurrently;
 use test_support::{Consul, wait_for};
 
 use crate::harness::{CtsSandbox, task};
@@ -11,10 +12,8 @@ use crate::state::{KEY, SERVICES, cluster, made};
 
 /// Returns a sandbox that reaches Consul through a proxy, which rejects the keys that `is_rejected` selects.
 fn behind_proxy(consul: &Consul, is_rejected: fn(&str) -> bool) -> CtsSandbox {
-    let (listener, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), consul.port());
-    let mut sandbox = CtsSandbox::new(consul);
-    sandbox.consul = listener.local_addr().unwrap().to_string();
-    let relay = move |mut client: TcpStream| -> io::Result<()> {
+    let (mut sandbox, port) = (CtsSandbox::new(consul), consul.port());
+    let proxy = accept_concurrently(move |mut client| {
         let request = Request::read(&client).ok_or(io::ErrorKind::UnexpectedEof)?;
         if request.path.strip_prefix("/v1/kv/").is_some_and(is_rejected) {
             let body = r#"invalid key name, keys should respect the "^[a-zA-Z0-9,_./\\-?&=]+$" format"#;
@@ -25,12 +24,8 @@ fn behind_proxy(consul: &Consul, is_rejected: fn(&str) -> bool) -> CtsSandbox {
         server.write_all(&request.body)?;
         io::copy(&mut server, &mut client)?;
         client.shutdown(Shutdown::Both)
-    };
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            std::thread::spawn(move || relay(client));
-        }
     });
+    sandbox.consul = proxy.to_string();
     sandbox
 }
 

@@ -1,10 +1,10 @@
 //! `HTTP_PROXY` is used as Go programs use it, and `ALL_PROXY` where a direct connection fails.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::sync::mpsc;
 
 use test_support::Consul;
+use test_support::request::Request;
+use test_support::server::{Response, accept};
 
 use crate::harness::CtsSandbox;
 
@@ -23,15 +23,11 @@ fn all_proxy_is_only_for_servers_without_a_direct_connection() {
 
 /// `direct`: a name for this machine that is reached without the proxy.
 fn check(variable: &str, direct: &str) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let proxy = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-            drop(sender.send(head.collect::<Vec<_>>().join("\n")));
-            drop(stream.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"));
-        }
+    // Reports every connection, even one without a request.
+    let proxy = accept(move |stream| {
+        drop(sender.send(Request::read(&stream).map(|request| request.raw_head).unwrap_or_default()));
+        Response::new(403, "").write(&stream)
     });
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);

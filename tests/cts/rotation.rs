@@ -1,14 +1,12 @@
 //! Certificates and tokens are replaced in their files while the agent runs.
 
 use std::fs;
-use std::io::Write as _;
-use std::net::TcpListener;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use test_support::certificates::{Use, issue, new_ca};
 use test_support::request::Request;
+use test_support::server::{Recorder, Response};
 use test_support::{Consul, Sandbox, free_port, until};
 
 use crate::harness::{CtsAgent, CtsSandbox, task};
@@ -133,23 +131,10 @@ fn terraform_and_a_reload_use_the_last_good_token_while_its_file_is_missing() {
     assert_eq!(sandbox.resources("edge"), ["api-1"]);
 }
 
-/// Starts a server that responds with an empty list. Returns its URL and the heads of its requests.
-fn recorder() -> (String, Arc<Mutex<Vec<String>>>) {
-    let (listener, heads) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<String>>>::default());
-    let result = (format!("http://{}", listener.local_addr().unwrap()), heads.clone());
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            heads.lock().unwrap().extend(Request::read(&stream).map(|request| request.head));
-            let headers = "content-type: application/json\r\ncontent-length: 2\r\nconnection: close";
-            drop(write!(stream, "HTTP/1.1 200 OK\r\n{headers}\r\n\r\n[]"));
-        }
-    });
-    result
-}
-
 #[test]
 fn notifications_traces_and_inventories_follow_their_files() {
-    let (sandbox, (url, heads)) = (Sandbox::new(), recorder());
+    let server = Recorder::start(|_| Response::json(200, "[]"));
+    let (sandbox, url) = (Sandbox::new(), server.url());
     sandbox.file("token", "first\n");
     let kubeconfig = json!({
         "current-context": "it",
@@ -173,13 +158,13 @@ fn notifications_traces_and_inventories_follow_their_files() {
     agent.wait_leading();
     for (contents, expected) in [("first", "first"), ("second\n", "second"), ("\n", "second"), ("thi\0\0", "second")] {
         sandbox.file("token", contents);
-        heads.lock().unwrap().clear();
+        server.clear();
         let address = format!("-http-addr={}", agent.api_client().addr);
         for _ in 0..2 {
             sandbox.run(&["task", "run", "-wait", &address, "flip"]);
         }
         for path in ["/hook", "/v1/traces", "/targets", "/endpointslices"] {
-            until(path, || heads.lock().unwrap().iter().any(|head| head.contains(path) && head.contains(expected)));
+            until(path, || server.requests().iter().any(|it| it.head.contains(path) && it.head.contains(expected)));
         }
     }
 }
@@ -226,7 +211,8 @@ fn an_agent_that_stops_right_after_a_token_rotation_leaves_the_catalog() {
 
 #[test]
 fn blank_lines_around_a_token_are_ignored_at_startup_and_after_a_rotation() {
-    let (sandbox, (url, heads)) = (Sandbox::new(), recorder());
+    let server = Recorder::start(|_| Response::json(200, "[]"));
+    let (sandbox, url) = (Sandbox::new(), server.url());
     sandbox.file("token", "\nfirst\n");
     let token = r#"{{ file \"token\" }}"#;
     let agent = sandbox.start(&format!(
@@ -246,8 +232,8 @@ fn blank_lines_around_a_token_are_ignored_at_startup_and_after_a_rotation() {
         let senders = [("/targets", "bearer"), ("/v1/traces", "bearer"), ("", "consul-token:"), ("", "nomad-token:")];
         for (path, header) in senders {
             let expected = format!("{header} {}", contents.trim());
-            let is_sent = |head: &String| head.contains(path) && head.contains(&expected);
-            until(&format!("{path} gets {expected}"), || heads.lock().unwrap().iter().any(is_sent));
+            let is_sent = |request: &Request| request.head.contains(path) && request.head.contains(&expected);
+            until(&format!("{path} gets {expected}"), || server.requests().iter().any(is_sent));
         }
     }
 }

@@ -1,14 +1,13 @@
 //! A Consul key with a 5 MiB value that contains quotes, newlines and `${`, which are special in a variables file. The
 //! test mocks Consul, because Consul limits values to 512 KiB by default.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use base64::Engine as _;
 use sha2::Digest as _;
 use test_support::Sandbox;
+use test_support::server::{Response, serve_concurrently};
 
 const SIZE: usize = 5 << 20;
 
@@ -48,37 +47,16 @@ fn a_value_of_five_mebibytes_reaches_the_module_as_it_is() {
 
 /// Serves one key until the test exits.
 fn consul(value: String) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
     let encoded = base64::engine::general_purpose::STANDARD.encode(value);
-    let body = Arc::new(format!(
+    let body = format!(
         "[{{\"Key\":\"big\",\"Value\":\"{encoded}\",\"Flags\":0,\"LockIndex\":0,\"CreateIndex\":7,\"ModifyIndex\":7}}]"
-    ));
-    std::thread::spawn(move || {
-        for connection in listener.incoming().map_while(Result::ok) {
-            let body = Arc::clone(&body);
-            std::thread::spawn(move || drop(serve(&connection, &body)));
-        }
-    });
-    addr
-}
-
-fn serve(connection: &TcpStream, body: &str) -> std::io::Result<()> {
-    let mut lines = BufReader::new(connection).lines();
-    loop {
-        let Some(first) = lines.next().transpose()? else { return Ok(()) };
-        while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
-        let key = first.contains("/v1/kv/big");
-        if key && first.contains("index=7") {
+    );
+    serve_concurrently(move |request| {
+        let key = request.path.contains("/v1/kv/big");
+        if key && request.path.contains("index=7") {
             // The value does not change.
             std::thread::sleep(Duration::from_secs(30));
         }
-        let answer = if key { body } else { "\"127.0.0.1:8300\"" };
-        let mut connection = connection;
-        write!(
-            connection,
-            "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nX-Consul-Index: 7\r\nContent-Length: {}\r\n\r\n{answer}",
-            answer.len()
-        )?;
-    }
+        Response::json(200, if key { &body } else { "\"127.0.0.1:8300\"" }).header("X-Consul-Index", "7").keep_alive()
+    })
 }

@@ -2,11 +2,11 @@
 //! the marker. Commands come from the help and routes from `/openapi.json`, so new ones are searched too. Needs
 //! Terraform.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::io::Write as _;
 
 use serde_json::json;
+use test_support::request::Request;
+use test_support::server::{Recorder, Response};
 use test_support::{Agent, Sandbox, free_port, poll};
 
 use super::planted::{self, ENV, MARK, assert_clean};
@@ -16,7 +16,7 @@ use super::vault::Vault;
 #[test]
 fn a_planted_secret_is_in_no_output() {
     let sandbox = Sandbox::new();
-    let (server, vault) = (Server::new(), Vault::new("hvs.Zq9xKw7v", "vault-Zq9xKw7v"));
+    let (server, vault) = (Recorder::start(respond), Vault::new("hvs.Zq9xKw7v", "vault-Zq9xKw7v"));
     let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port())
         + &planted::downloads(&sandbox, server.addr);
     sandbox.file("agent.hcl", &good);
@@ -62,12 +62,12 @@ fn a_planted_secret_is_in_no_output() {
 
     agent.wait_log("Cannot POST");
     for part in ["task net failed", "needs approval: quorate", "```", "quorate"] {
-        poll(|| server.bodies().contains(part).then_some(()));
+        poll(|| received_bodies(&server).contains(part).then_some(()));
     }
     let file = |name: &str| std::fs::read_to_string(sandbox.path(name)).unwrap_or_default();
-    poll(|| (file("paged").contains("task net failed") && server.bodies().contains("apply")).then_some(()));
+    poll(|| (file("paged").contains("task net failed") && received_bodies(&server).contains("apply")).then_some(()));
     agent.stop();
-    assert_clean("notices and traces", &server.bodies());
+    assert_clean("notices and traces", &received_bodies(&server));
     for name in ["log", "audit.log", "paged"] {
         assert!(!file(name).is_empty(), "{name}");
         assert_clean(name, &file(name));
@@ -105,7 +105,7 @@ output "zone" { value = "east" }
 
 #[test]
 fn deployments_outputs_and_inventories_show_no_secret() {
-    let (sandbox, server) = (Sandbox::new(), Server::new());
+    let (sandbox, server) = (Sandbox::new(), Recorder::start(respond));
     sandbox.file("instances.json", r#"[{"id": "web-1", "name": "web", "address": "10.0.0.1"}]"#);
     let settings = "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\nlog_level = \"TRACE\"\naudit { file = \"audit.log\" }";
     sandbox.file("agent.hcl", format!("{settings}{INVENTORIES}"));
@@ -252,46 +252,22 @@ fn write_routes(agent: &Agent) {
 
 /// Receives notifications and traces, serves a module, and mocks a Consul that has a leader. It rejects notifications
 /// as Express does, echoing the URL in the response.
-struct Server {
-    addr: SocketAddr,
-    bodies: Arc<Mutex<String>>,
-}
-
-impl Server {
-    fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Self { addr: listener.local_addr().unwrap(), bodies: Arc::default() };
-        let bodies = server.bodies.clone();
-        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(answer(&stream, &bodies))));
-        server
-    }
-
-    fn bodies(&self) -> String {
-        self.bodies.lock().unwrap().clone()
+fn respond(request: &Request) -> Response {
+    match request.path.as_str() {
+        path if path.starts_with("/module.zip") => Response::new(200, module_archive().unwrap()),
+        "/v1/traces" => Response::new(200, ""),
+        "/v1/status/leader" => Response::new(200, "\"127.0.0.1:8300\""),
+        path => Response::new(404, format!("Cannot POST {path}")),
     }
 }
 
-fn answer(mut stream: &TcpStream, bodies: &Mutex<String>) -> std::io::Result<()> {
-    let mut reader = BufReader::new(stream);
-    let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
-    let mut body = vec![0; length.unwrap_or(0)];
-    reader.read_exact(&mut body)?;
-    bodies.lock().unwrap().push_str(&String::from_utf8_lossy(&body));
-    let (status, text) = match head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default() {
-        path if path.starts_with("/module.zip") => return serve_module(stream),
-        "/v1/traces" => ("200 OK", String::new()),
-        "/v1/status/leader" => ("200 OK", "\"127.0.0.1:8300\"".to_owned()),
-        path => ("404 Not Found", format!("Cannot POST {path}")),
-    };
-    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len())
+fn received_bodies(server: &Recorder) -> String {
+    server.requests().iter().map(Request::text).collect()
 }
 
-fn serve_module(mut stream: &TcpStream) -> std::io::Result<()> {
+fn module_archive() -> std::io::Result<Vec<u8>> {
     let mut archive = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
     archive.start_file("main.tf", zip::write::SimpleFileOptions::default())?;
     archive.write_all(WITH_OUTPUTS.as_bytes())?;
-    let archive = archive.finish()?.into_inner();
-    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", archive.len())?;
-    stream.write_all(&archive)
+    Ok(archive.finish()?.into_inner())
 }

@@ -1,10 +1,9 @@
 //! Terraform state locations.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
 use std::sync::Mutex;
 
 use quorate::terraform::{Backend, ConsulAccess};
+use test_support::server::{Response, serve};
 
 use super::*;
 
@@ -52,7 +51,7 @@ fn the_consul_backend_is_accepted_and_reads_its_address() {
 fn a_caller_provided_backend_stores_state_without_workspaces() {
     let mut bench = one();
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
-    let address = serve(Arc::clone(&kept));
+    let address = serve_state(Arc::clone(&kept));
     let body = object(&format!("{{\"address\": \"{address}\", \"username\": \"agent\"}}"));
     let backend = Backend { kind: "http".to_owned(), body };
     let env = BTreeMap::from([("TF_HTTP_PASSWORD".to_owned(), "run".to_owned())]);
@@ -66,39 +65,19 @@ fn a_caller_provided_backend_stores_state_without_workspaces() {
 }
 
 /// Stores state over HTTP, with GET and POST, for clients with the password.
-fn serve(kept: Arc<Mutex<Vec<u8>>>) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = format!("http://{}/state", listener.local_addr().unwrap());
-    drop(std::thread::spawn(move || {
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            let mut request = Vec::new();
-            let (head, body) = loop {
-                let mut bytes = [0; 4096];
-                let count = stream.read(&mut bytes).unwrap();
-                request.extend_from_slice(&bytes[..count]);
-                let Some(end) = request.windows(4).position(|four| four == b"\r\n\r\n") else { continue };
-                let head = String::from_utf8_lossy(&request[..end]).to_lowercase();
-                let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-                if request.len() >= end + 4 + length.unwrap_or(0) {
-                    break (head, request[end + 4..].to_vec());
-                }
-            };
+fn serve_state(kept: Arc<Mutex<Vec<u8>>>) -> String {
+    let addr = serve(move |request| {
+        let mut kept = kept.lock().unwrap();
+        match request.method.as_str() {
             // This is `agent:run` in Base64, in lower case.
-            let knows = head.contains("authorization: basic ywdlbnq6cnvu");
-            let (status, content) = match head.split(' ').next() {
-                _ if !knows => ("401 Unauthorized", Vec::new()),
-                Some("post") => {
-                    *kept.lock().unwrap() = body;
-                    ("200 OK", Vec::new())
-                }
-                _ if kept.lock().unwrap().is_empty() => ("404 Not Found", Vec::new()),
-                _ => ("200 OK", kept.lock().unwrap().clone()),
-            };
-            let length = content.len();
-            write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n").unwrap();
-            stream.write_all(&content).unwrap();
+            _ if !request.head.contains("authorization: basic ywdlbnq6cnvu") => Response::new(401, ""),
+            "POST" => {
+                kept.clone_from(&request.body);
+                Response::new(200, "")
+            }
+            _ if kept.is_empty() => Response::new(404, ""),
+            _ => Response::new(200, kept.clone()),
         }
-    }));
-    address
+    });
+    format!("http://{addr}/state")
 }

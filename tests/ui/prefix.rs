@@ -1,22 +1,16 @@
 //! The UI behind a proxy that adds a path prefix.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
+
+use test_support::server::accept_concurrently;
 
 use crate::browser::Browser;
 use crate::site::{assert_quiet, open_gate, page, run_of, site};
 
 /// Removes `/net/quorate` from the path and forwards the request, one on each connection.
 fn proxy(agent: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let addr = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            // A request that the browser aborts also ends here.
-            std::thread::spawn(move || drop(pass(stream, agent)));
-        }
-    });
-    addr
+    accept_concurrently(move |client| pass(client, agent))
 }
 
 fn pass(mut client: TcpStream, agent: SocketAddr) -> std::io::Result<()> {

@@ -2,13 +2,13 @@
 //! servers.
 
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use test_support::request::Request;
+use test_support::server::accept;
 use test_support::{Sandbox, stderr, stdout, until};
 
 use super::{CONFIG, quorate, runs};
@@ -169,29 +169,26 @@ struct Server {
 
 impl Server {
     fn start(answer: impl Fn(&str, u32) -> Option<Value> + Copy + Send + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let server = Self { address, step: Arc::default(), heads: Arc::default() };
-        let step = Arc::downgrade(&server.step);
-        let heads = Arc::clone(&server.heads);
-        thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let Some(Request { path, head, .. }) = Request::read(&stream) else { continue };
-                heads.lock().unwrap().push(head);
-                let step = step.clone();
-                thread::spawn(move || {
-                    while let Some(step) = step.upgrade().map(|step| *step.lock().unwrap()) {
-                        if let Some(body) = answer(&path, step) {
-                            let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Nomad-Index: {}", step + 1);
-                            drop(writeln!(stream, "{head}\r\n\r\n{body}"));
-                            return;
-                        }
-                        thread::sleep(Duration::from_millis(20));
+        let (step, heads) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(Vec::new())));
+        let (weak_step, recorded) = (Arc::downgrade(&step), Arc::clone(&heads));
+        let addr = accept(move |mut stream| {
+            let Some(Request { path, head, .. }) = Request::read(&stream) else { return Ok(()) };
+            recorded.lock().unwrap().push(head);
+            let step = weak_step.clone();
+            thread::spawn(move || {
+                while let Some(step) = step.upgrade().map(|step| *step.lock().unwrap()) {
+                    if let Some(body) = answer(&path, step) {
+                        // The response has no length, like that of a Kubernetes watch.
+                        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Nomad-Index: {}", step + 1);
+                        drop(writeln!(stream, "{head}\r\n\r\n{body}"));
+                        return;
                     }
-                });
-            }
+                    thread::sleep(Duration::from_millis(20));
+                }
+            });
+            Ok(())
         });
-        server
+        Self { address: format!("http://{addr}"), step, heads }
     }
 
     fn advance(&self) {

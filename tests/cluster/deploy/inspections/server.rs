@@ -1,9 +1,12 @@
 //! An HTTP server for Terraform: a state backend with a lock at `/state`, and data sources that can hang at `/data/NAME`.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io;
+use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
+
+use test_support::request::Request;
+use test_support::server::{Response, accept};
 
 const EMPTY_STATE: &[u8] = br#"{"version": 4, "serial": 1, "lineage": "x", "outputs": {}, "resources": []}"#;
 
@@ -23,11 +26,9 @@ struct Shared {
 
 impl Server {
     pub(super) fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Self { url: format!("http://{}", listener.local_addr().unwrap()), shared: Arc::default() };
-        let shared = server.shared.clone();
-        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(serve(stream, &shared))));
-        server
+        let shared = Arc::<Mutex<Shared>>::default();
+        let served = shared.clone();
+        Self { url: format!("http://{}", accept(move |stream| serve(stream, &served))), shared }
     }
 
     pub(super) fn hold(&self, name: &str) {
@@ -41,7 +42,7 @@ impl Server {
     pub(super) fn release(&self, name: &str) {
         for stream in self.shared.lock().unwrap().held.remove(name).unwrap() {
             // An interrupted Terraform has closed its connection.
-            drop(respond(stream, 200, EMPTY_STATE));
+            drop(Response::new(200, EMPTY_STATE).write(&stream));
         }
     }
 
@@ -56,30 +57,19 @@ impl Server {
 }
 
 fn serve(stream: TcpStream, shared: &Mutex<Shared>) -> io::Result<()> {
-    let mut reader = BufReader::new(&stream);
-    let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-    let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
-    let mut body = vec![0; length.unwrap_or(0)];
-    reader.read_exact(&mut body)?;
-    let mut words = head.iter().flat_map(|line| line.split(' '));
-    let (Some(method), Some(path)) = (words.next(), words.next()) else { return Ok(()) };
+    let Some(Request { method, path, body, .. }) = Request::read(&stream) else { return Ok(()) };
     let mut shared = shared.lock().unwrap();
     if let Some(name) = path.strip_prefix("/data/") {
-        let Some(waiting) = shared.held.get_mut(name) else { return respond(stream, 200, EMPTY_STATE) };
+        let Some(waiting) = shared.held.get_mut(name) else { return Response::new(200, EMPTY_STATE).write(&stream) };
         waiting.push(stream);
         return Ok(());
     }
     shared.writes += usize::from(method != "GET");
-    match method {
-        "GET" => return respond(stream, 200, &shared.state),
-        "LOCK" if shared.is_locked => return respond(stream, 423, b"{}"),
+    match method.as_str() {
+        "GET" => return Response::new(200, shared.state.clone()).write(&stream),
+        "LOCK" if shared.is_locked => return Response::new(423, b"{}").write(&stream),
         "LOCK" | "UNLOCK" => shared.is_locked = method == "LOCK",
         _ => shared.state = body,
     }
-    respond(stream, 200, b"")
-}
-
-fn respond(mut stream: TcpStream, status: u16, body: &[u8]) -> io::Result<()> {
-    write!(stream, "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len())?;
-    stream.write_all(body)
+    Response::new(200, b"").write(&stream)
 }
