@@ -283,7 +283,7 @@ fn a_probe_diagnoses_why_the_server_closed_the_connection() {
     assert_eq!(probe(&nobody, false).diagnose(), Some(TlsProblem::ClientCertificateRequired));
     assert!(Probe::without_verification("localhost", port).unwrap().speaks_tls());
 
-    // A server with plain HTTP.
+    // A server with plain HTTP. It responds to the TLS handshake, without waiting for a request.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {

@@ -1,9 +1,7 @@
-use std::sync::Arc;
-
 use serde_json::json;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use test_support::request::Request;
+use test_support::server::{Recorder, Response, serve};
 
-use super::super::testing;
 use super::*;
 
 const KEY: &str = "<response status = 'success'><result><key>K</key></result></response>";
@@ -20,20 +18,17 @@ const FAILED: &str = "<response status='success'><result><job><id>7</id><status>
 /// A mock device that returns its responses in order, and then empty ones.
 struct Device {
     port: u16,
-    requests: Arc<Mutex<Vec<String>>>,
+    server: Recorder,
 }
 
 impl Device {
-    async fn start(responses: &[&'static str]) -> Self {
-        let requests: Arc<Mutex<Vec<String>>> = Arc::default();
-        let (seen, mut responses) = (Arc::clone(&requests), Vec::from(responses).into_iter());
-        let url = testing::serve(move |path, body| {
-            assert_eq!(path, "/api/");
-            seen.lock().unwrap().push(body.to_owned());
-            (200, responses.next().unwrap_or_default().into())
-        })
-        .await;
-        Self { port: url.rsplit_once(':').unwrap().1.parse().unwrap(), requests }
+    fn start(responses: &[&'static str]) -> Self {
+        let mut responses = Vec::from(responses).into_iter();
+        let server = Recorder::start(move |request| {
+            assert_eq!(request.path, "/api/");
+            Response::new(200, responses.next().unwrap_or_default())
+        });
+        Self { port: server.addr.port(), server }
     }
 
     /// The provider arguments for this device, overridden by `more`.
@@ -49,7 +44,7 @@ impl Device {
     }
 
     fn requests(&self) -> Vec<String> {
-        self.requests.lock().unwrap().clone()
+        self.server.requests().iter().map(Request::text).collect()
     }
 
     fn commits(&self) -> usize {
@@ -84,7 +79,7 @@ fn owned(env: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn a_commit_is_limited_to_the_user_and_waited_for() {
-    let device = Device::start(&[KEY, QUEUED, DONE]).await;
+    let device = Device::start(&[KEY, QUEUED, DONE]);
     let args = device.args(&json!({"username": "a<b", "password": "p", "api_key": "", "auto_commit": true}));
     handlers("panos", &args, &[]).unwrap()[0].run(&[], Path::new("/"), &CalledHandlers::default()).await.unwrap();
     let [login, commit, poll] = device.requests().try_into().unwrap();
@@ -96,7 +91,7 @@ async fn a_commit_is_limited_to_the_user_and_waited_for() {
 #[tokio::test]
 async fn only_a_successful_response_means_nothing_to_commit() {
     for response in [NO_CHANGES, "<response status=\"success\" code=\"13\"><msg>same as before</msg></response>"] {
-        assert_eq!(Device::start(&[response]).await.commit().await, Ok(()));
+        assert_eq!(Device::start(&[response]).commit().await, Ok(()));
     }
     for (response, expected) in [
         (BUSY, "(code 13): a commit is in progress"),
@@ -104,20 +99,20 @@ async fn only_a_successful_response_means_nothing_to_commit() {
         ("<response status='success' code='16'><msg>Unauthorized</msg></response>", "(code 16): Unauthorized"),
         ("<html>Log in</html>", "200 OK without an XML API response"),
     ] {
-        let error = Device::start(&[response; 5]).await.commit().await.unwrap_err();
+        let error = Device::start(&[response; 5]).commit().await.unwrap_err();
         assert!(error.contains("failed 5 times") && error.ends_with(expected), "{error}");
     }
 }
 
 #[tokio::test]
 async fn a_rejected_commit_is_retried_four_times() {
-    let device = Device::start(&[BUSY, BUSY, BUSY, BUSY, QUEUED, DONE]).await;
+    let device = Device::start(&[BUSY, BUSY, BUSY, BUSY, QUEUED, DONE]);
     assert_eq!((device.commit().await, device.commits()), (Ok(()), 5));
 }
 
 #[tokio::test]
 async fn a_failure_shows_all_lines_and_each_cause_once() {
-    let device = Device::start(&[QUEUED, FAILED, QUEUED, FAILED, BUSY, BUSY, BUSY]).await;
+    let device = Device::start(&[QUEUED, FAILED, QUEUED, FAILED, BUSY, BUSY, BUSY]);
     let expected = format!(
         "panos commit at http://127.0.0.1:{}/api/ failed 5 times: job 7 finished with FAIL: Validation Error: | \
          address -> web[1] is <invalid> | second line | rulebase -> 'a&b'; \
@@ -129,14 +124,14 @@ async fn a_failure_shows_all_lines_and_each_cause_once() {
 
 #[tokio::test]
 async fn a_failed_poll_resumes_the_job_instead_of_committing_again() {
-    let device = Device::start(&[QUEUED, "", BUSY, DONE]).await;
+    let device = Device::start(&[QUEUED, "", BUSY, DONE]);
     assert_eq!((device.commit().await, device.commits(), device.requests().len()), (Ok(()), 1, 4));
 }
 
 #[tokio::test]
 async fn the_block_takes_precedence_over_the_environment_and_then_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let device = Device::start(&[KEY, QUEUED, DONE].repeat(3)).await;
+    let device = Device::start(&[KEY, QUEUED, DONE].repeat(3));
     let file = json!({"Hostname": "127.0.0.1", "protocol": "http", "port": device.port,
         "username": "of-file", "password": "of-file", "target": "of-file"});
     std::fs::write(dir.path().join("fw.json"), file.to_string()).unwrap();
@@ -145,7 +140,8 @@ async fn the_block_takes_precedence_over_the_environment_and_then_the_file() {
     let block = json!({"auth_file": "fw.json", "username": "of-block", "password": "of-block", "target": "of-block"});
     for (args, env, source) in [(&unset, &[][..], "file"), (&unset, &env, "env"), (&block, &env, "block")] {
         commit(args, env, dir.path()).await.unwrap();
-        let [login, commit, poll] = std::mem::take(&mut *device.requests.lock().unwrap()).try_into().unwrap();
+        let [login, commit, poll] = device.requests().try_into().unwrap();
+        device.server.clear();
         assert_eq!(login, format!("type=keygen&user=of-{source}&password=of-{source}"));
         let target = format!("&target=of-{source}");
         assert!(commit.contains(&format!("member%3Eof-{source}")), "{commit}");
@@ -155,7 +151,7 @@ async fn the_block_takes_precedence_over_the_environment_and_then_the_file() {
 
 #[tokio::test]
 async fn the_username_can_come_from_a_variable_that_runs_do_not_inherit() {
-    let device = Device::start(&[NO_CHANGES]).await;
+    let device = Device::start(&[NO_CHANGES]);
     commit(&device.args(&json!({"username": ""})), &[], Path::new("/")).await.unwrap();
     assert!(device.requests()[0].contains("member%3Eof-agent"));
 }
@@ -200,21 +196,10 @@ fn any_source_enables_certificate_verification() {
 #[tokio::test]
 async fn credentials_follow_a_redirect_only_on_the_same_host() {
     for (host, is_followed) in [("127.0.0.1", true), ("localhost", false)] {
-        let device = Device::start(&[NO_CHANGES]).await;
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let args = device.args(&json!({"port": listener.local_addr().unwrap().port()}));
-        let location = format!("location: http://{host}:{}/api/", device.port);
-        let response = format!("HTTP/1.1 307 X\r\n{location}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        let redirect = async {
-            loop {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                stream.read_u8().await.unwrap();
-                stream.write_all(response.as_bytes()).await.unwrap();
-                drop(stream.read_to_end(&mut Vec::new()).await);
-            }
-        };
-        let result =
-            tokio::select! { result = commit(&args, &[], Path::new("/")) => result, never = redirect => never };
+        let device = Device::start(&[NO_CHANGES]);
+        let location = format!("http://{host}:{}/api/", device.port);
+        let redirect = serve(move |_| Response::new(307, "").header("location", &location));
+        let result = commit(&device.args(&json!({"port": redirect.port()})), &[], Path::new("/")).await;
         assert_eq!(device.commits(), usize::from(is_followed), "{result:?}");
         assert!(result.map_or_else(|error| error.contains("redirects to http://localhost"), |()| is_followed));
     }

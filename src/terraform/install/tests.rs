@@ -1,16 +1,16 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 
+use test_support::server::{self, Response};
 use zip::write::SimpleFileOptions;
 
-use super::super::testing;
 use super::*;
 
 const PROGRAM: &[u8] = b"#!/bin/sh\necho '{\"terraform_version\": \"1.9.8\"}'\n";
 
 #[tokio::test]
 async fn the_newest_release_is_installed_ready_to_run() {
-    let base = serve("1.9.8", &archive("terraform"), None).await;
+    let base = serve("1.9.8", &archive("terraform"), None);
     let root = tempfile::tempdir().unwrap();
     let into = root.path().join("bin");
     let path = install(&base, None, &into).await.unwrap();
@@ -21,7 +21,7 @@ async fn the_newest_release_is_installed_ready_to_run() {
 
 #[tokio::test]
 async fn a_configured_version_replaces_the_existing_binary() {
-    let base = serve("1.2.3", &archive("terraform"), None).await;
+    let base = serve("1.2.3", &archive("terraform"), None);
     let root = tempfile::tempdir().unwrap();
     std::fs::write(root.path().join("terraform"), "old").unwrap();
     std::fs::write(root.path().join(".terraform.new"), "left behind").unwrap();
@@ -32,10 +32,10 @@ async fn a_configured_version_replaces_the_existing_binary() {
 #[tokio::test]
 async fn an_archive_with_a_wrong_checksum_or_no_binary_is_not_installed() {
     let root = tempfile::tempdir().unwrap();
-    refuse(&serve("1.9.8", &archive("terraform"), Some("0".repeat(64))).await, root.path(), "but 0000").await;
-    refuse(&serve("1.9.8", &archive("../terraform"), None).await, root.path(), "is not valid").await;
-    refuse(&serve("1.9.8", b"no archive", None).await, root.path(), "is not valid").await;
-    refuse(&serve("1.9.8", b"", Some("short".to_owned())).await, root.path(), "does not list").await;
+    refuse(&serve("1.9.8", &archive("terraform"), Some("0".repeat(64))), root.path(), "but 0000").await;
+    refuse(&serve("1.9.8", &archive("../terraform"), None), root.path(), "is not valid").await;
+    refuse(&serve("1.9.8", b"no archive", None), root.path(), "is not valid").await;
+    refuse(&serve("1.9.8", b"", Some("short".to_owned())), root.path(), "does not list").await;
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
 }
 
@@ -52,15 +52,16 @@ async fn checksums_require_a_valid_hashicorp_signature() {
         (&changed, "SUMS.sig", ".sig: it is for another file, or from another key"),
     ] {
         let sums = sums.to_vec();
-        let base = testing::serve(move |path, _| match path {
-            _ if path.ends_with("SUMS") => (200, sums.clone()),
-            _ if path.ends_with(ending) => (200, signature.to_vec()),
-            _ => (404, Vec::new()),
+        let addr = server::serve(move |request| match &request.path {
+            path if path.ends_with("SUMS") => Response::new(200, sums.clone()),
+            path if path.ends_with(ending) => Response::new(200, signature),
+            _ => Response::new(404, ""),
         });
-        let error = super::install(&base.await, Some("1.9.8"), &[], root.path()).await.unwrap_err().to_string();
+        let base = format!("http://{addr}");
+        let error = super::install(&base, Some("1.9.8"), &[], root.path()).await.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
-    let base = serve("1.9.8", &archive("terraform"), None).await;
+    let base = serve("1.9.8", &archive("terraform"), None);
     let error = super::install(&base, None, &[], root.path()).await.unwrap_err();
     assert!(matches!(error, InstallError::Signature { .. }), "{error}");
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
@@ -69,7 +70,7 @@ async fn checksums_require_a_valid_hashicorp_signature() {
 #[tokio::test]
 async fn a_pinned_checksum_replaces_the_signature() {
     let (root, archive) = (tempfile::tempdir().unwrap(), archive("terraform"));
-    let base = serve("1.9.8", &archive, None).await.replace("//", "//me:hunter2@");
+    let base = serve("1.9.8", &archive, None).replace("//", "//me:hunter2@");
     let pinned = ["0".repeat(64), hex(&Sha256::digest(&archive))];
     for (pinned, advice) in [(&pinned[..0], "pin the SHA-256"), (&pinned[..1], "0000 is pinned")] {
         let error = super::install(&base, None, pinned, root.path()).await.unwrap_err().to_string();
@@ -83,7 +84,7 @@ async fn a_pinned_checksum_replaces_the_signature() {
 async fn an_offline_error_says_what_to_do() {
     let root = tempfile::tempdir().unwrap();
     refuse("http://127.0.0.1:9", root.path(), "put a terraform or tofu on the PATH").await;
-    let base = testing::serve(|_, _| (404, Vec::new())).await;
+    let base = format!("http://{}", server::serve(|_| Response::new(404, "")));
     refuse(&base, root.path(), "404").await;
 }
 
@@ -131,7 +132,7 @@ fn archive(name: &str) -> Vec<u8> {
     archive.finish().unwrap().into_inner()
 }
 
-async fn serve(version: &str, archive: &[u8], sum: Option<String>) -> String {
+fn serve(version: &str, archive: &[u8], sum: Option<String>) -> String {
     let name = format!("terraform_{version}_{}.zip", platform().unwrap());
     let sum = sum.unwrap_or_else(|| hex(&Sha256::digest(archive)));
     let index = r#"{"name": "terraform", "versions": {"0.12.31": {}, "1.9.8": {}, "1.10.0-beta1": {}, "1.2.30": {}}}"#;
@@ -141,5 +142,9 @@ async fn serve(version: &str, archive: &[u8], sum: Option<String>) -> String {
         (format!("/terraform/{version}/terraform_{version}_SHA256SUMS.sig"), b"signed".to_vec()),
         (format!("/terraform/{version}/{name}"), archive.to_vec()),
     ]);
-    testing::serve(move |path, _| files.get(path).map_or((404, Vec::new()), |body| (200, body.clone()))).await
+    let addr = server::serve(move |request| match files.get(&request.path) {
+        Some(body) => Response::new(200, body.clone()),
+        None => Response::new(404, ""),
+    });
+    format!("http://{addr}")
 }

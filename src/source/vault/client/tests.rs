@@ -1,7 +1,7 @@
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeSet;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use test_support::request::Request;
+use test_support::server::{Recorder, Response};
 
 use super::super::settings::Settings;
 use super::*;
@@ -9,7 +9,7 @@ use crate::consul::settings::{Tls, Transport};
 
 #[tokio::test]
 async fn a_kv_v1_secret_is_read_with_token_and_namespace() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let client = Client::connect(&Settings { namespace: "team".to_owned(), ..vault.settings() }).await.unwrap();
     let response = client.read("kv/fw").await.unwrap().body;
     assert_eq!(response["data"]["password"], "hunter2");
@@ -22,7 +22,7 @@ async fn a_kv_v1_secret_is_read_with_token_and_namespace() {
 
 #[tokio::test]
 async fn a_kv_v2_path_may_omit_the_data_segment() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let client = Client::connect(&vault.settings()).await.unwrap();
     for path in ["secret/fw", "/secret/data/fw", "secret/fw?version=2"] {
         assert_eq!(client.read(path).await.unwrap().body["data"]["data"]["token"], "t", "{path}");
@@ -35,7 +35,7 @@ async fn a_kv_v2_path_may_omit_the_data_segment() {
 
 #[tokio::test]
 async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let settings = Settings { token: "s.wrap".into(), unwrap_token: true, ..vault.settings() };
     let client = Client::connect(&settings).await.unwrap();
     client.read("kv/fw").await.unwrap();
@@ -46,7 +46,7 @@ async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
 
 #[tokio::test]
 async fn errors_give_the_reason_without_leaking_the_token() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let client = Client::connect(&Settings { token: "s.other".into(), ..vault.settings() }).await.unwrap();
     let error = client.read("kv/fw").await.unwrap_err();
     assert!(matches!(error, VaultError::Rejected { status: 403, .. }), "{error}");
@@ -64,7 +64,7 @@ async fn errors_give_the_reason_without_leaking_the_token() {
 
 #[tokio::test]
 async fn a_sealed_vault_is_retried_and_an_unreachable_one_is_reported() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let client = Client::connect(&vault.settings()).await.unwrap();
     assert_eq!(client.read("kv/sealed").await.unwrap().body["data"]["x"], 1, "the second answer counts");
     let away = Settings { address: "http://127.0.0.1:9".to_owned(), ..vault.settings() };
@@ -74,13 +74,13 @@ async fn a_sealed_vault_is_retried_and_an_unreachable_one_is_reported() {
 
 #[tokio::test]
 async fn unix_socket_addresses_are_supported() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("vault.sock");
-    let (listener, target) = (tokio::net::UnixListener::bind(&socket).unwrap(), vault.address.clone());
+    let (listener, target) = (tokio::net::UnixListener::bind(&socket).unwrap(), vault.server.addr);
     drop(tokio::task::spawn(async move {
         while let Ok((mut near, _)) = listener.accept().await {
-            let mut far = tokio::net::TcpStream::connect(target.trim_start_matches("http://")).await.unwrap();
+            let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
             drop(tokio::io::copy_bidirectional(&mut near, &mut far).await);
         }
     }));
@@ -96,7 +96,7 @@ async fn unix_socket_addresses_are_supported() {
 
 #[tokio::test]
 async fn invalid_address_and_tls_settings_are_errors() {
-    let vault = Vault::start().await;
+    let vault = Vault::start();
     let wrong = Settings { address: "nowhere".to_owned(), ..vault.settings() };
     assert!(Client::connect(&wrong).await.unwrap_err().to_string().contains("nowhere"));
     let tls = Tls { ca_cert: Some("/no/such.pem".into()), ..Tls::default() };
@@ -106,7 +106,7 @@ async fn invalid_address_and_tls_settings_are_errors() {
 
 #[tokio::test]
 async fn the_answers_show_whether_a_secret_without_a_lease_is_dynamic() {
-    let client = Client::connect(&Vault::start().await.settings()).await.unwrap();
+    let client = Client::connect(&Vault::start().settings()).await.unwrap();
     for path in ["plugin/new", "plugin/token", "plugin/code"] {
         assert!(client.read(path).await.unwrap().is_dynamic, "{path}");
     }
@@ -115,53 +115,29 @@ async fn the_answers_show_whether_a_secret_without_a_lease_is_dynamic() {
     }
 }
 
-type ReceivedRequests = Arc<Mutex<Vec<(String, String)>>>;
-
 /// A mock server for the documented endpoints, with one request per connection.
 struct Vault {
-    address: String,
-    asked: ReceivedRequests,
+    server: Recorder,
 }
 
 impl Vault {
-    async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let asked = ReceivedRequests::default();
-        let seen = Arc::clone(&asked);
-        drop(tokio::task::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = Vec::new();
-                while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-                    let mut bytes = [0; 1024];
-                    let count = stream.read(&mut bytes).await.unwrap_or(0);
-                    if count == 0 {
-                        break;
-                    }
-                    head.extend_from_slice(&bytes[..count]);
-                }
-                let head = String::from_utf8_lossy(&head).into_owned();
-                let (line, headers) = head.split_once("\r\n").unwrap_or((&head, ""));
-                let again = seen.lock().unwrap().iter().any(|(before, _)| before == line);
-                seen.lock().unwrap().push((line.to_owned(), headers.to_owned()));
-                let (status, body) = answer(line, headers, again);
-                let reply =
-                    format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
-                drop(stream.write_all(reply.as_bytes()).await);
-            }
-        }));
-        Self { address, asked }
+    fn start() -> Self {
+        let mut seen = BTreeSet::new();
+        Self { server: Recorder::start(move |request| answer(request, !seen.insert(request.line()))) }
     }
 
+    /// Returns the first line and the headers of each request.
     fn requests(&self) -> Vec<(String, String)> {
+        let requests = self.server.requests();
+        let heads = requests.iter().map(|request| request.raw_head.split_once("\r\n").unwrap());
         // The token is looked up in the background, at any time.
-        self.asked.lock().unwrap().iter().filter(|(line, _)| !line.contains("lookup-self")).cloned().collect()
+        heads.filter(|(line, _)| !line.contains("lookup-self")).map(|(line, rest)| (line.into(), rest.into())).collect()
     }
 
     fn settings(&self) -> Settings {
         Settings {
             token_file: None,
-            address: self.address.clone(),
+            address: self.server.url(),
             namespace: String::new(),
             token: "s.root".into(),
             unwrap_token: false,
@@ -172,14 +148,14 @@ impl Vault {
     }
 }
 
-fn answer(line: &str, headers: &str, again: bool) -> (&'static str, String) {
-    let path = line.split(' ').nth(1).unwrap_or_default();
-    let ok = |body: Value| ("200 OK", body.to_string());
+fn answer(request: &Request, again: bool) -> Response {
+    let (path, (_, headers)) = (request.path.as_str(), request.raw_head.split_once("\r\n").unwrap());
+    let ok = |body: Value| Response::new(200, body.to_string());
     if path == "/v1/sys/wrapping/unwrap" && headers.contains("s.wrap") {
         return ok(json!({"auth": {"client_token": "s.root"}}));
     }
     if !headers.contains("s.root") {
-        return ("403 Forbidden", json!({"errors": ["permission denied"]}).to_string());
+        return Response::new(403, json!({"errors": ["permission denied"]}).to_string());
     }
     match path {
         path if path.starts_with("/v1/sys/internal/ui/mounts/secret/") => {
@@ -200,11 +176,11 @@ fn answer(line: &str, headers: &str, again: bool) -> (&'static str, String) {
             ok(json!({"data": {"data": {"token": "t"}, "metadata": {}}}))
         }
         "/v1/kv/deleted" => ok(json!({"data": {"data": null}})),
-        "/v1/kv/tls" => ("400 Bad Request", "Client sent an HTTP request to an HTTPS server.\n".to_owned()),
+        "/v1/kv/tls" => Response::new(400, "Client sent an HTTP request to an HTTPS server.\n"),
         "/v1/kv/odd" => ok(json!([])),
-        "/v1/kv/huge" => ("200 OK", "x".repeat(RESPONSE_MAX + 1)),
+        "/v1/kv/huge" => Response::new(200, "x".repeat(RESPONSE_MAX + 1)),
         "/v1/kv/sealed" if again => ok(json!({"data": {"x": 1}})),
-        "/v1/kv/sealed" => ("503 Service Unavailable", json!({"errors": ["Vault is sealed"]}).to_string()),
-        _ => ("404 Not Found", json!({"errors": []}).to_string()),
+        "/v1/kv/sealed" => Response::new(503, json!({"errors": ["Vault is sealed"]}).to_string()),
+        _ => Response::new(404, json!({"errors": []}).to_string()),
     }
 }
