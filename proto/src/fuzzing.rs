@@ -7,7 +7,8 @@
 //! # Adding a decoder
 //!
 //! Add a function (here, or public in the decoder's module), a one-line target in `fuzz/fuzz_targets/`, a directory of
-//! the same name in `fuzz/corpus/`, and a line in `tests/fuzz_brief.rs`, which checks that all four exist.
+//! the same name in `fuzz/corpus/`, and a line in `tests/fuzz_brief.rs`, which checks that all four exist. Put the
+//! function behind its crate's `testing` feature.
 
 use crate::codec::{self, Wire};
 use crate::identity::Identity;

@@ -8,6 +8,7 @@
 pub mod at_rest;
 pub mod autopilot;
 pub mod codec;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 mod hex;
 pub mod identity;

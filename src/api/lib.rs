@@ -18,6 +18,7 @@
 
 pub mod attention;
 pub mod bodies;
+#[cfg(feature = "testing")]
 mod fuzzing;
 mod handlers;
 pub mod heartbeat;
@@ -39,6 +40,7 @@ use quorate_report::audit::AuditTrail;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+#[cfg(feature = "testing")]
 pub use self::fuzzing::request as fuzz_request;
 use self::handlers::rendered::ResponseCache;
 pub use self::limits::Limits;

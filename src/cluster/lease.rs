@@ -42,8 +42,8 @@ impl Lease {
         }
     }
 
-    /// Creates a lease without a grant, for tests only (`tests/guardian/runs.rs` enforces this).
-    #[doc(hidden)]
+    /// Creates a lease without a grant.
+    #[cfg(feature = "testing")]
     pub fn fabricated(epoch: Epoch, started_at: Now, length: Duration) -> Self {
         Self::new(epoch, started_at, length)
     }

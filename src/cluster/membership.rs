@@ -46,6 +46,7 @@ mod bytes;
 mod codec;
 mod effects;
 mod foca_calls;
+#[cfg(feature = "testing")]
 mod fuzz;
 mod health;
 mod id_conflicts;
@@ -98,6 +99,7 @@ use super::clock::Now;
 use super::member::Member;
 use super::settings::GossipTiming;
 
+#[cfg(feature = "testing")]
 pub use self::fuzz::fuzz_datagram;
 pub use self::output::{Event, Output};
 pub use self::own_address::{Routes, supports_family};

@@ -20,6 +20,7 @@ mod check;
 mod diagnostic;
 mod differences;
 mod endpoints;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 mod hcl1;
 mod json;

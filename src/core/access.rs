@@ -30,5 +30,7 @@ pub use self::pattern::{PATTERN_MAX, PatternError, check_pattern, matches};
 pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, RecordError, TokenRecord};
 pub use self::role::{RequiredPermission, Role, Scope, ScopedRole, ScopedRoles, TaskSelector};
 pub use self::rules::{AccessRules, AnonymousPolicy, CertificateRule, OPEN_BY_DEFAULT, OPENABLE_PATHS, UnknownToken};
-pub use self::token::{PREFIX, Secret, TokenError, TokenHash, fuzz_token};
+#[cfg(feature = "testing")]
+pub use self::token::fuzz_token;
+pub use self::token::{PREFIX, Secret, TokenError, TokenHash};
 pub use self::token_table::TokenTable;

@@ -23,6 +23,7 @@ pub fn compile(text: &str) -> Result<Regex, RegexpError> {
 }
 
 /// Compiles arbitrary bytes, for `fuzz/` and `tests/fuzz_brief.rs`. Returns whether they are an expression.
+#[cfg(feature = "testing")]
 pub fn fuzz(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_ok_and(|text| compile(text).is_ok())
 }

@@ -55,6 +55,7 @@ use quorate_cluster::durable::Change;
 use quorate_proto::message::Value;
 use quorate_proto::{Generation, Instance, MemberId};
 use record::Record;
+#[cfg(any(test, feature = "testing"))]
 pub use record::check_record;
 use redb::backends::FileBackend;
 use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};

@@ -160,6 +160,7 @@ pub(super) fn checksum(key: &str, body: &[u8]) -> [u8; CHECKSUM_LEN] {
 
 /// Fuzzing entry point. Parses `key, zero byte, value`, once as stored on disk and once without the checksum. Returns
 /// whether either was accepted, and panics only if an accepted record does not round-trip.
+#[cfg(any(test, feature = "testing"))]
 pub fn check_record(bytes: &[u8]) -> bool {
     let Some(separator) = bytes.iter().position(|&byte| byte == 0) else { return false };
     let Ok(key) = std::str::from_utf8(&bytes[..separator]) else { return false };

@@ -29,6 +29,7 @@ pub mod drift;
 pub mod env;
 pub mod events;
 pub mod fingerprint;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod handler;
 pub mod hcl;

@@ -212,27 +212,3 @@ async fn a_guardian_whose_handle_is_dropped_stops_its_runs_and_exits() {
     eventually("the run is gone", || alive(&marker).is_empty());
     eventually("the guardian is gone", || !exists(pid));
 }
-
-#[test]
-fn only_tests_construct_a_lease_without_an_election() {
-    let mut open = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
-    let mut named = Vec::new();
-    while let Some(path) = open.pop() {
-        for entry in std::fs::read_dir(path).unwrap().flatten() {
-            let path = entry.path();
-            if path.is_dir() {
-                open.push(path);
-            } else if std::fs::read_to_string(&path).unwrap_or_default().contains("fabricated(") {
-                named.push(path);
-            }
-        }
-    }
-    // Unit tests, which follow `mod tests`, are exempt.
-    let product = |path: &PathBuf| {
-        let text = std::fs::read_to_string(path).unwrap();
-        text.split("#[cfg(test)]").next().is_some_and(|text| text.contains("fabricated("))
-    };
-    named.retain(|path| !path.ends_with("tests.rs") && product(path));
-    assert_eq!(named.len(), 1, "{named:?}");
-    assert!(named[0].ends_with("cluster/lease.rs"), "{named:?}");
-}

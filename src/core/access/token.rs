@@ -111,6 +111,7 @@ impl Secret {
 }
 
 /// Asserts that any token that parses also round-trips. Used by the target in `fuzz/` and by `tests/fuzz_brief.rs`.
+#[cfg(feature = "testing")]
 pub fn fuzz_token(bytes: &[u8]) -> bool {
     let Some(text) = std::str::from_utf8(bytes).ok() else { return false };
     match Secret::parse(text) {
