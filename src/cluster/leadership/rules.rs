@@ -200,3 +200,6 @@ impl Rules {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

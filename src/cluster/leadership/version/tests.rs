@@ -33,8 +33,12 @@ fn tell_all(machines: &mut Machines, members: &[(u8, MemberState, u8)], now: Now
 
 /// Creates voters with these versions, with the first as the leader.
 fn cluster(versions: &[u8]) -> Machines {
+    cluster_with(versions, Rules::default())
+}
+
+fn cluster_with(versions: &[u8], rules: Rules) -> Machines {
     let one = |(number, version): (u8, &u8)| {
-        (number, machine_with(number, None, &Settings { version: *version, ..settings() }, Rules::default()))
+        (number, machine_with(number, None, &Settings { version: *version, ..settings() }, rules))
     };
     let mut machines: Machines = (1..).zip(versions).map(one).collect();
     let members: Vec<_> = (1..).zip(versions).map(|(number, version)| (number, ALIVE, *version)).collect();
@@ -96,14 +100,15 @@ fn raising_the_version_writes_a_recovery_marker_once_supported() {
 #[test]
 fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
     let now = at(settings().timing.lease.grant * 2);
-    for (known, expected) in [
-        (&[(2, ALIVE, NEWEST)][..], None),
-        (&[(2, ALIVE, 5)], Some(RejectReason::NotAVoter)),
-        (&[], Some(RejectReason::Quiet)),
+    for (rules, known, expected) in [
+        (Rules::default(), &[(2, ALIVE, NEWEST)][..], None),
+        (Rules::default(), &[(2, ALIVE, 5)], Some(RejectReason::NotAVoter)),
+        (Rules::without(Rule::ClusterVersion), &[(2, ALIVE, 5)], None),
+        (Rules::default(), &[], Some(RejectReason::Quiet)),
     ] {
         let (epoch, round) = (Epoch(2), Round(1));
         for body in [Body::PreClaim { epoch, round }, Body::Claim { epoch, lease_ms: 500, round }] {
-            let mut three = cluster(&[NEWEST; 3]);
+            let mut three = cluster_with(&[NEWEST; 3], rules);
             let header = three[1].1.node.header();
             let voter = &mut three[2].1;
             voter.election.succession.retired = true;

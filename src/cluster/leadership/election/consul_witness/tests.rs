@@ -8,6 +8,7 @@ use self::pair::{Pair, voter};
 use super::*;
 use crate::consul_witness::Record;
 use crate::durable::Durable;
+use crate::leadership::Rules;
 use crate::leadership::fixtures::{leaders, peers, process};
 use crate::member::MemberState;
 
@@ -16,7 +17,11 @@ fn ids(numbers: &[u8]) -> Vec<MemberId> {
 }
 
 fn settled() -> Pair {
-    let mut pair = Pair::new();
+    settled_with(Rules::default())
+}
+
+fn settled_with(rules: Rules) -> Pair {
+    let mut pair = Pair::new(rules);
     pair.pass(2_000);
     assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1, 2])), "{:?}", pair.events);
     pair
@@ -169,9 +174,19 @@ fn a_removed_voter_is_also_removed_from_the_consul_witness() {
 
 #[test]
 fn agents_with_different_witness_keys_never_lead_at_the_same_time() {
+    partition_agents_with_different_keys(Rules::default());
+}
+
+#[test]
+#[should_panic(expected = "two leaders")]
+fn recreating_a_record_under_the_same_generation_allows_two_leaders() {
+    partition_agents_with_different_keys(Rules::without(Rule::RecreateWithNewGeneration));
+}
+
+fn partition_agents_with_different_keys(rules: Rules) {
     for hand_overs in 0..4 {
         // a2 gets another path first, and a1 keeps the old one.
-        let mut pair = settled();
+        let mut pair = settled_with(rules);
         pair.stop(2);
         pair.second = Some((0, None));
         pair.start(2);

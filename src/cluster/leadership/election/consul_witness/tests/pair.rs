@@ -33,6 +33,7 @@ pub(super) struct Pair {
     pub(super) requests: usize,
     pub(super) millis: u64,
     pub(super) events: Vec<(u8, Event)>,
+    rules: Rules,
 }
 
 /// Serves a request as Consul would.
@@ -55,7 +56,7 @@ pub(super) fn voter(number: u8) -> Voter {
 }
 
 impl Pair {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(rules: Rules) -> Self {
         let mut pair = Self {
             machines: BTreeMap::new(),
             disks: BTreeMap::new(),
@@ -69,6 +70,7 @@ impl Pair {
             requests: 0,
             millis: 0,
             events: Vec::new(),
+            rules,
         };
         let voters = codec::encode(&Voters(vec![voter(1), voter(2)])).ok().map(Value::from);
         for number in [1, 2] {
@@ -91,7 +93,7 @@ impl Pair {
         durable.commits += 100;
         let boot = quorate_proto::BootNonce([u8::try_from(self.millis / 100 % 200).unwrap() + number; 16]);
         let settings = Settings { expect: 2, consul_witness: true, ..settings() };
-        let machine = Leadership::new(&settings, durable, boot, Rules::default(), [number; 32], self.now());
+        let machine = Leadership::new(&settings, durable, boot, self.rules, [number; 32], self.now());
         self.machines.insert(number, machine);
         self.cut.remove(&number);
         self.advise();
