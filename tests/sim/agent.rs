@@ -70,13 +70,13 @@ use quorate_core::rules::{Rule, Rules};
 
 use self::scenario::Scenario;
 use self::world::run;
-use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed, requested_scenario};
 use crate::recorded::{find_seed, find_violation};
 use crate::seeds::run_seeds;
 
 #[test]
 fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
-    let from = env_number("SIM_SEED").or_else(|| env_number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let from = first_seed();
     let (trace, keep_going) = (env_number("SIM_SEED").is_some(), env_number("SIM_KEEP_GOING").is_some());
     for scenario in
         Scenario::ALL.iter().filter(|scenario| requested_scenario().is_none_or(|name| name == scenario.name))
@@ -332,7 +332,7 @@ fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants()
 
 #[test]
 fn each_file_rollout_scenario_ends_with_the_expected_revision() {
-    let (from, trace) = (env_number("SIM_SEED").unwrap_or_else(fresh_seed), env_number("SIM_SEED").is_some());
+    let (from, trace) = (first_seed(), env_number("SIM_SEED").is_some());
     let mut failures = Vec::new();
     for seed in (from..).take(if trace { 1 } else { stories::ORDERS.len() }) {
         let all = stories::all(stories::ORDERS[usize::try_from(seed % 6).unwrap()]).into_iter();
@@ -349,7 +349,7 @@ fn each_file_rollout_scenario_ends_with_the_expected_revision() {
 #[test]
 fn the_suggested_commands_resolve_any_two_problems_during_a_pause_or_freeze() {
     use advice::{Problem, Wait};
-    let from = env_number("SIM_SEED").unwrap_or_else(fresh_seed);
+    let from = first_seed();
     let mut failures = Vec::new();
     for seed in from..from + env_number("SIM_SEEDS").unwrap_or(1) {
         for (index, first) in Problem::ALL.into_iter().enumerate() {

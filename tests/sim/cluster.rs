@@ -36,7 +36,7 @@ mod world;
 use quorate_core::cluster::leadership::Rules;
 
 use crate::leadership::stats::Stats;
-use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed, requested_scenario};
 use crate::seeds::{Failure, run_seeds};
 use runner::run;
 use scenario::Scenario;
@@ -81,7 +81,7 @@ fn a_band_of_seeds_keeps_every_invariant() {
     if let Some(seed) = env_number("SIM_SEED") {
         return replay(seed);
     }
-    let from = env_number("SIM_FROM").unwrap_or_else(fresh_seed);
+    let from = first_seed();
     let keep_going = env_number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");
     for scenario in selected_scenarios() {

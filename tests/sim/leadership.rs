@@ -53,8 +53,13 @@ fn selected_scenarios() -> Vec<Scenario> {
     }
 }
 
+/// Returns the start of a seed range. `scripts/test` derives `SIM_FROM` from the commit, so that a failure repeats.
+pub(crate) fn first_seed() -> u64 {
+    env_number("SIM_SEED").or_else(|| env_number("SIM_FROM")).unwrap_or_else(seed_from_clock)
+}
+
 #[expect(clippy::disallowed_methods, reason = "new seeds each time are the point; they are printed")]
-pub(crate) fn fresh_seed() -> u64 {
+fn seed_from_clock() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     since.as_secs() * 1_000_000
 }
@@ -95,7 +100,7 @@ fn a_band_of_seeds_keeps_every_invariant() {
     if let Some(seed) = env_number("SIM_SEED") {
         return replay(seed);
     }
-    let from = env_number("SIM_FROM").unwrap_or_else(fresh_seed);
+    let from = first_seed();
     let seeds = env_number("SIM_SEEDS").unwrap_or(100);
     let keep_going = env_number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");

@@ -56,6 +56,11 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Cancel { caller, task, force } => {
             Ok(Changed(ChangeResponse::Cancelled(cx.cancel(&task, caller, force)?)))
         }
+        Request::DecidePlan { task, plan, approved: true, .. }
+            if super::plans::is_from_active_run(&task, plan, cx.state) =>
+        {
+            Ok(RequestProgress::Busy(task))
+        }
         Request::DecidePlan { caller, task, plan, approved } => {
             let decided_plan = cx.decide_plan(&task, plan, approved, &caller)?;
             Ok(Changed(ChangeResponse::PlanDecided(

@@ -2,6 +2,8 @@
 //!
 //! A task whose inputs keep changing runs back to back, so a caller would never find it idle. A deployment therefore
 //! waits in this queue, and is served before the scheduler starts anything else for that task.
+//!
+//! An approval also waits here, but only for the end of the run that generated its plan.
 
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ pub(super) struct QueuedRequest {
     request: Request,
 }
 
-/// Serves a request, or queues it if it is a deployment whose task is busy.
+/// Serves a request, or queues it if it must wait for its task's run.
 pub(super) fn serve_or_queue(caller: CallId, request: Request, cx: &mut Context<'_>) {
     cx.force = false;
     match changes::handle_request(request.clone(), cx) {
@@ -44,7 +46,7 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
             cx.state.respond_unchanged(queued.caller, Err(ChangeError::NotLeader));
             continue;
         }
-        if !is_preview(&queued.request) {
+        if !keeps_retries(&queued.request) {
             cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
         }
         if !speculation::is_requested(&queued.request, cx.state) {
@@ -69,14 +71,15 @@ fn can_start(queued: &QueuedRequest, cx: &Context<'_>) -> bool {
     }
 }
 
-/// Whether a request may be only a preview, such as the plan for a pull request. A preview must not cancel a run's
-/// retries.
-fn is_preview(request: &Request) -> bool {
+/// Whether a request must not cancel a run's retries: it is an approval, or may be only a preview, such as the plan for
+/// a pull request.
+fn keeps_retries(request: &Request) -> bool {
     match request {
-        Request::Forced(request) => is_preview(request),
+        Request::Forced(request) => keeps_retries(request),
         Request::PlanRevision { source, options, .. } => {
             !options.auto_approve && (options.speculative || !matches!(source, Source::Rollback(_)))
         }
+        Request::DecidePlan { .. } => true,
         _ => false,
     }
 }

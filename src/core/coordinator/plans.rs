@@ -101,6 +101,13 @@ pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
         .is_some_and(|plan| compare_basis(&spec.name, &current_basis(plan), state) == BasisMatch::Same)
 }
 
+/// Whether `plan` is a task's stored plan, and the run that generated it has not finished. The notification and the
+/// run's log already ask for an approval by then.
+pub(super) fn is_from_active_run(task: &TaskName, plan: RunId, state: &State) -> bool {
+    state.term.plan(task).is_some_and(|stored| stored.id == plan)
+        && state.tasks.view().active_run(task).is_some_and(|run| run.id == plan)
+}
+
 /// Returns whether a run that is about to start is needed. A run that would only regenerate the pending plan is not.
 pub(super) fn handle_start(start: &mut StartAttempt, state: &mut State) -> bool {
     if start.writes_state() {

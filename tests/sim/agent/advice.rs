@@ -11,6 +11,7 @@ use quorate_core::definition::{Cron, TaskSpec};
 use quorate_core::hold::{Hold, HoldChange, Reason};
 use quorate_core::rollout::Window;
 use quorate_core::rules::Rules;
+use quorate_core::task::ObstacleKind;
 
 use super::scenario::{self, GUARDED, MIN_INSTANCES, MS, REVIEWED, SECOND, Scenario};
 use super::world::World;
@@ -106,6 +107,26 @@ pub(super) fn play(wait: Wait, problems: [Problem; 2], rules: Rules, seed: u64) 
     world.check_advice(world.is_in_sync(REVIEWED) && world.check_reviews().is_ok(), "the approved plan is not applied")
 }
 
+/// A notification asks for the approval as soon as the plan is stored.
+#[test]
+fn a_plan_can_be_approved_before_its_run_has_finished() -> Result<(), Violation> {
+    let mut world = World::new(Scenario::ADVICE, Rules::default(), 1, false);
+    (0..world.hosts.len()).for_each(|host| world.start(host));
+    let has_plan = |world: &World| {
+        let snapshot = world.leader().and_then(|it| world.hosts[it.host].process.as_ref()?.snapshot.as_ref());
+        snapshot.is_some_and(|it| it.plans.contains_key(REVIEWED))
+    };
+    while !has_plan(&world) {
+        assert!(world.now < 30 * SECOND, "no plan is stored");
+        world.run_until(world.now + 10)?;
+    }
+    let (leader, plan) = (world.leader().unwrap(), world.leader_snapshot().plans[REVIEWED].id);
+    assert!(world.process(leader).unwrap().attempts.contains_key(&plan), "the run has already finished");
+    world.run_cli_command(&format!("task approve {REVIEWED}"))?;
+    assert!(world.reviews.delivered_plans.contains(&plan));
+    Ok(())
+}
+
 impl World {
     fn inject_problem(&mut self, problem: Problem) -> Result<(), Violation> {
         let leader = self.leader().unwrap();
@@ -150,6 +171,10 @@ impl World {
             let snapshot = self.leader_snapshot();
             let behind = snapshot.tasks.iter().find(|it| it.name == task).unwrap().out_of_sync.as_ref();
             match behind.and_then(|behind| behind.reason.command()) {
+                // The status says that a run may replace the plan. The command must follow that run.
+                None if behind.is_some_and(|it| it.reason.kind == ObstacleKind::Approval) => {
+                    self.run_until(self.now + 500 * MS)?;
+                }
                 None | Some("quorate resume") => return Ok(()),
                 Some(command) => self.run_cli_command(command.strip_prefix("quorate ").unwrap())?,
             }
@@ -190,7 +215,7 @@ impl World {
         self.run_until(self.now + 1_500 * MS)
     }
 
-    fn leader_snapshot(&self) -> std::sync::Arc<quorate_core::coordinator::Snapshot> {
+    pub(super) fn leader_snapshot(&self) -> std::sync::Arc<quorate_core::coordinator::Snapshot> {
         self.hosts[self.leader().unwrap().host].process.as_ref().unwrap().snapshot.clone().unwrap()
     }
 

@@ -41,7 +41,7 @@ pub(super) struct Reviews {
     closed: BTreeSet<RunId>,
     /// The plans whose approval was acknowledged, and those that a run received.
     acked_approvals: BTreeSet<RunId>,
-    delivered_plans: BTreeSet<RunId>,
+    pub(super) delivered_plans: BTreeSet<RunId>,
     /// Whether a plan was acknowledged as stored, with no deletion sent since.
     has_plan: bool,
     deletions: u64,

@@ -52,6 +52,12 @@ impl World {
     pub(super) fn check_published(&mut self, life: ProcessId) {
         let snapshot = self.process(life).and_then(|process| process.snapshot.clone()).unwrap_or_default();
         self.check_published_pools(life, &snapshot);
+        for task in snapshot.tasks.iter().filter(|task| task.run.is_some()) {
+            let mut obstacles = task.obstacles.iter().chain(task.out_of_sync.iter().map(|it| &it.reason));
+            if obstacles.any(|it| it.kind == ObstacleKind::Approval && it.command().is_some()) {
+                self.fail("advice", format!("{} suggests an approval during a run", task.name));
+            }
+        }
         let is_in_sync = snapshot.tasks.iter().any(|task| task.name == MODULE && task.out_of_sync.is_none());
         // After a pause, a leader cannot immediately know what another machine did.
         let must_know = self.leader() == Some(life) && self.blips.paused_runs.is_empty();

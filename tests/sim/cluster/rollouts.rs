@@ -7,7 +7,7 @@ use quorate_core::cluster::leadership::Rules;
 use super::fleet::{CheckResult, Fleet, SETTLE, TEN_MINUTES};
 use super::scenario::{MS, SECOND};
 use crate::leadership::rng::Rng;
-use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed, requested_scenario};
 use crate::seeds::{Outcome, run_seeds};
 
 const NAME: &str = "cluster-rollout";
@@ -89,7 +89,7 @@ fn a_band_of_seeds_replaces_every_machine() {
     if requested_scenario().is_some_and(|name| name != NAME) {
         return;
     }
-    let from = env_number("SIM_SEED").or(env_number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let from = first_seed();
     let seeds = env_number("SIM_SEED").map_or(env_number("SIM_SEEDS").unwrap_or(20), |_| 1);
     let keep_going = env_number("SIM_KEEP_GOING").is_some();
     let band = run_seeds(NAME, from..from + seeds, |seed| run(seed, Fleet::is_ready), |_| !keep_going);

@@ -298,6 +298,35 @@ fn a_guard_is_shown_while_paused_and_an_accepted_loss_applies_on_resume() {
 }
 
 #[test]
+fn a_command_that_needs_an_idle_task_is_suggested_only_after_the_run() {
+    use crate::task::ObstacleKind::{Approval, Disabled, StateLocked};
+    for (kind, command) in [
+        (Approval, "quorate task approve a"),
+        (Disabled, "quorate task enable a"),
+        (StateLocked, "quorate task terraform a -- force-unlock -force 1"),
+    ] {
+        let check = |world: &World, expected| {
+            let report = world.report("a");
+            let reason = report.out_of_sync.unwrap().reason;
+            assert_eq!((reason.kind, reason.command()), (kind, expected));
+            assert!(report.obstacles.contains(&reason), "{:?}", report.obstacles);
+        };
+        let mut world = World::in_sync(balancer());
+        world.web(&["w1", "w2"]);
+        let start = world.started();
+        if kind == Disabled {
+            world.enable("a", false).unwrap();
+        } else {
+            world.tasks.obstacles().set_obstacle(&"a".into(), kind.cleared_by(command, "it waits"));
+        }
+        world.drain();
+        check(&world, None);
+        world.fail(&start, "no");
+        check(&world, Some(command));
+    }
+}
+
+#[test]
 fn a_failure_while_paused_needs_attention_only_if_no_retry_follows() {
     for (spec, reason) in [(balancer(), "paused"), (without_retry(on_services("a", &["web"])), "failed")] {
         let mut world = World::in_sync(spec);
