@@ -20,6 +20,7 @@
 //! - `blips` has network outages, paused machines and recovery time bounds.
 //! - `unattended` has devices that fail and must become right without an operator.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
+//! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages.
 //!
 //! Encryption, run logs and tokens are not simulated.
@@ -46,6 +47,7 @@ mod manual;
 mod outages;
 mod pause;
 mod pools;
+mod regressions;
 mod renames;
 mod replacements;
 mod restores;
@@ -108,76 +110,6 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         let happens = |stat: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(stat) > 0);
         let is_missing = |stat: &&&str| band.runs >= default_seeds && band.stats.get(stat) == 0 && !happens(stat);
         assert_eq!(scenario.due().iter().find(is_missing), None, "{}: this never happened", scenario.name);
-    }
-}
-
-#[test]
-fn agent_regression_seeds_pass() {
-    let seeds = [
-        // A leader that had only hashed its module combined its task block with the stored module.
-        ("agent-revisions-replaced", 50_028),
-        // A plan combined the task block from before a reload with the module from after it.
-        ("agent-revisions-speculative", 1_798_728_571_000_068),
-        // A failover repeated a run that was canceled before its journal entry.
-        ("agent-operated-delegated", 1_000_103),
-        // A recreated task repeated a scheduled run of the deleted task.
-        ("agent-pauses", 2_000_067),
-        ("agent-holds", 2_000_039),
-        // A recreated task received the completion event of the deleted task's run.
-        ("agent-holds", 2_000_246),
-        ("agent-renames", 2_000_127),
-        // An unsaved state replaced what an operator had pushed, or another run's unsaved state.
-        ("agent-unsaved", 847),
-        ("agent-unsaved-delegated", 1_418),
-        // A dead leader's late release excluded its next process from the candidates.
-        ("agent-outages", 3_003_551),
-        ("agent-outages", 6_001_579),
-        // One attempt's state file acquired the lock of the next attempt, on another member.
-        ("agent-unsaved-delegated", 6_000_992),
-        // Redelivering that file cleared the next attempt's warning.
-        ("agent-unsaved", 6_000_647),
-        // A canceled run that had nothing to do succeeded without an event.
-        ("agent-operated-delegated", 6_011_202),
-        ("agent-operated-delegated", 6_007_481),
-        // A recreated task adopted the deleted task's run, under the same leader and under the next.
-        ("agent-unsaved-delegated", 1_531),
-        ("agent-unsaved-delegated", 2_689),
-    ];
-    // This rule's messages consume random numbers, which would change what these seeds reproduce.
-    let seeds = seeds.map(|(name, seed)| (name, seed, Rules::without(Rule::LateSuccess)));
-    // A scheduled run repeated after a clock step, or under a leader whose clock was a few seconds behind.
-    let clocks = [73, 100, 113, 341, 376, 402, 666].map(|seed| ("agent-clocks", seed, Rules::default()));
-    let events = [
-        // A new leader reported a member as suspect after learning of its return.
-        ("agent-unsaved-delegated", 9_002_058, Rules::default()),
-        // A deleted task's run finished twice after a restore brought the task back.
-        ("agent-restores-single", 732, Rules::default()),
-        // A task was enabled, and the cluster was paused before the run that the caller was waiting for.
-        ("agent-pauses", 1_798_355_994_000_008, Rules::default()),
-        // A new task's plan was shown as a change to a task that the configuration files had created in the meantime.
-        ("agent-revisions", 1_050, Rules::default()),
-        // A hold after a restore suggested a command for files that the leader no longer had.
-        ("agent-revisions-disaster", 30_000_076, Rules::default()),
-        // An adopted run with an earlier module put its task in sync.
-        ("agent-revisions-delegated", 40_000_395, Rules::default()),
-        // A task was recreated, and the next leader treated its unchanged module as an edit.
-        ("agent-revisions-replaced", 40_000_214, Rules::default()),
-        // The inspection of a task without an executor did not acquire its target.
-        ("agent-devices-delegated", 41_000_896, Rules::default()),
-        // A pending change suggested `task deploy` for a task that is absent from the configuration files.
-        ("agent-revisions", 50_000_031, Rules::default()),
-        // A reload occurred between a plan and its confirmation, and the reloaded definition got that plan's module.
-        ("agent-revisions-replaced", 50_000_175, Rules::default()),
-        // A task that is deleted and recreated within a leader's first write has not lost a revision.
-        ("agent-revisions-disaster", 50_000_905, Rules::default()),
-        // A new cluster creates a task whose files changed on disk after the leader loaded them.
-        ("agent-revisions-disaster", 77_000_107, Rules::default()),
-        // A rejected destruction leaves its task in sync.
-        ("agent-edits-delegated", 2_111, Rules::default()),
-    ];
-    for (name, seed, rules) in seeds.into_iter().chain(clocks).chain(events) {
-        let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
-        assert_eq!(run(scenario, rules, seed, false).result, Ok(()), "{name} {seed}");
     }
 }
 

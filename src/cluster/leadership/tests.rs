@@ -150,6 +150,19 @@ fn a_follower_that_stops_does_not_release_the_epoch_of_the_leader() {
 }
 
 #[test]
+fn a_late_release_does_not_exclude_a_restarted_agent_from_the_candidates() {
+    for (released, first_candidate) in [(Epoch(6), "a2"), (Epoch(5), "a1")] {
+        let promise = Promise { epoch: Epoch(6), holder: process(2), lease: Duration::from_secs(1) };
+        let mut voter = machine(3, Some(promise));
+        voter.handle_members(peers(&[(1, MemberState::Alive), (2, MemberState::Alive)]), at(Duration::ZERO));
+        let header = machine(1, None).node.header();
+        let body = Body::Release { epoch: released, holder: process(1), successor: None, leaving: true };
+        voter.handle_message(address(1), Message { header, body }, at(Duration::ZERO));
+        assert_eq!(voter.election.succession.first_candidate(&voter.node), Some(id(first_candidate)), "{released:?}");
+    }
+}
+
+#[test]
 fn the_lower_id_wins_a_contested_claim_immediately_in_the_next_epoch() {
     let mut both = [(1, machine(1, None)), (2, machine(2, None))];
     // a3 is dead, and a2 believes that it has the lowest live ID.

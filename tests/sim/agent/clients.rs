@@ -1,11 +1,11 @@
 //! Simulated API clients, and users who change Consul.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{ChangeError, ChangeResponse as Served, Request, RunMode};
 use quorate_core::definition::TaskSpec;
-use quorate_core::task::{RunKind, StartAttempt};
+use quorate_core::task::{RunId, RunKind, StartAttempt};
 use quorate_proto::MemberId;
 
 use super::scenario::{self, API_TASKS, MANUAL, MS};
@@ -22,6 +22,8 @@ pub(super) struct Clients {
     /// Whether the first member was drained, with no drain request sent since.
     is_drained: bool,
     drains: u64,
+    /// The runs whose task was deleted while their process was running.
+    pub(super) runs_of_deleted_tasks: BTreeSet<RunId>,
 }
 
 impl World {
@@ -180,4 +182,30 @@ impl World {
         let request = Request::Run { caller, task: MANUAL.into() };
         self.request(life, if force { Request::Forced(Box::new(request)) } else { request }, Box::new(then));
     }
+}
+
+#[test]
+fn a_task_counts_as_enabled_although_a_pause_blocks_its_requested_run() {
+    let mut world = World::new(scenario::Scenario::STORIES, quorate_core::rules::Rules::default(), 1, false);
+    (0..3).for_each(|host| world.start(host));
+    world.wait_until_stable().unwrap();
+    let (leader, name) = (world.leader().unwrap(), API_TASKS[0]);
+    // No source responds in this scenario, so the run has not started when the pause begins.
+    let spec = TaskSpec { enabled: false, ..scenario::command(name, scenario::on_services()) };
+    world
+        .send_request(leader, Request::Create { caller: world.caller(leader), spec: spec.into(), run: RunMode::Later });
+    world.wait_until_stable().unwrap();
+    let call = Call { op: Op::Enable(true), requested_at: world.now, response: None };
+    world.clients.histories.insert(name, vec![Some(call)]);
+    let enable =
+        Request::SetEnabled { caller: world.caller(leader), task: name.into(), enabled: true, run: RunMode::Now };
+    let then = move |world: &mut World, result: Result<Served, ChangeError>| {
+        assert!(matches!(result, Err(ChangeError::Conflict(_))), "{result:?}");
+        world.record_response(name, 0, &result);
+    };
+    world.request(leader, enable, Box::new(then));
+    world.send_request(leader, Request::Pause { caller: world.caller(leader), reason: String::new(), duration: None });
+    world.wait_until_stable().unwrap();
+    assert!(matches!(world.clients.histories[name][0], Some(Call { response: Some((_, Answer::Done)), .. })));
+    assert!(world.stored_registry(leader).task(name).unwrap().enabled);
 }

@@ -534,6 +534,7 @@ impl World {
         request: coordinator::Request,
         then: Callback<Result<ChangeResponse, ChangeError>>,
     ) {
+        self.count_inspection(life, &request);
         let id = self.call_id();
         if let Some(process) = self.process(life) {
             process.pending_requests.insert(id, then);
@@ -689,6 +690,7 @@ impl World {
             }
             Output::Publish => {
                 (process.snapshot, process.reported.has_published) = (process.coordinator.snapshot().cloned(), true);
+                self.count_published_situations(life);
                 self.check_published(life);
             }
             Output::Replay(recap) => self.check_recap(life, *recap),

@@ -89,6 +89,7 @@ impl World {
         let result = match &start.manual {
             None => return (Outcome::Success, None),
             Some(ManualRun::Destroy { .. }) if self.rng.percent(30) => {
+                self.stats.count("destructions rejected");
                 self.resources.reject_destroy();
                 return (Outcome::Unchanged, Some(OneOffResult::Manual(ManualResult::Rejected("policy".to_owned()))));
             }

@@ -167,6 +167,7 @@ impl World {
         self.speculate(life, SITE, source.clone());
         let auto_approve = self.is_calm() || self.rng.percent(50);
         let requested_at = self.now;
+        let loaded_edition = self.loaded_edition(life);
         let sent = if let Source::Uploaded { spec, .. } = &source { Some(plain_variables(spec)) } else { None };
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             let Ok(ChangeResponse::Deployment(planned)) = result else { return };
@@ -179,19 +180,28 @@ impl World {
             if auto_approve {
                 return world.check_deployment(&planned, &planned, requested_at);
             }
+            let exists = world.process(life).is_some_and(|it| it.coordinator.registry().has(SITE));
+            world.stats.add("tasks created during their plan", (exists && planned.old_revision.is_none()).into());
             let delay = world.rng.range(0, 900 * MS);
-            world.deliver_after(life, delay, move |world| world.confirm(life, planned));
+            world.deliver_after(life, delay, move |world| world.confirm(life, planned, loaded_edition));
         };
         let options = DeployOptions { auto_approve, ..DeployOptions::default() };
         let request = Request::PlanRevision { caller: self.caller(life), task: SITE.into(), source, options };
         self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
-    fn confirm(&mut self, life: ProcessId, planned: Deployment) {
+    /// Returns the edition of the task block that this agent last loaded.
+    fn loaded_edition(&mut self, life: ProcessId) -> Option<u64> {
+        self.process(life)?.coordinator.registry().local_config().spec(SITE)?.description.parse().ok()
+    }
+
+    fn confirm(&mut self, life: ProcessId, planned: Deployment, edition_at_plan: Option<u64>) {
+        let is_reloaded = self.loaded_edition(life).zip(edition_at_plan).is_some_and(|(now, before)| now != before);
         let request = Request::SubmitRevision { caller: self.caller(life), task: SITE.into(), plan_id: planned.id };
         let requested_at = self.now;
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             if let Ok(ChangeResponse::Deployment(done)) = result {
+                world.stats.add("deployments confirmed after a reload", is_reloaded.into());
                 world.check_deployment(&planned, &done, requested_at);
             }
         };
@@ -237,6 +247,9 @@ impl World {
         let is_gone =
             !registry.has(SITE) && (snapshot.is_some() || is_current && !registry.entry(SITE).revisions.is_empty());
         if is_gone {
+            if snapshot.is_none() && self.site.acknowledged > 0 {
+                self.stats.count("deletions in a first write");
+            }
             (self.site.acknowledged, self.site.reset_at) = (0, now);
         }
         let Some(newest) = task.latest().filter(|_| is_current) else { return };

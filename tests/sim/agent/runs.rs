@@ -77,7 +77,7 @@ pub(super) struct Child {
     /// When the task's timeout terminates the process.
     deadline: Option<SimTime>,
     /// Whether the process finishes its work after SIGINT, if the grace period allows.
-    ignores_sigint: bool,
+    pub(super) ignores_sigint: bool,
     /// When the process receives SIGKILL, if it has received SIGINT.
     pub(super) kill_at: Option<SimTime>,
     pub(super) apply: Option<Apply>,

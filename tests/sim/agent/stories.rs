@@ -1,7 +1,7 @@
 //! Scripted operator workflows that distribute configuration files, each with its expected revision. Files are modeled
 //! as numbers.
 
-use quorate_core::coordinator::Request;
+use quorate_core::coordinator::{DeployOptions, Request};
 use quorate_core::hold::HoldChange;
 use quorate_core::registry::Source;
 use quorate_core::rules::Rules;
@@ -14,8 +14,8 @@ use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
-    ChecksOut, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Rebuilds, Restores, Resumes, RollsBack, Runs, Saves,
-    Stops, TakesFiles, TakesSnapshot,
+    ChecksOut, Deletes, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Rebuilds, Restores, Resumes, RollsBack, Runs,
+    Saves, Stops, TakesFiles, TakesSnapshot,
 };
 
 /// The orders in which an operator can update three agents.
@@ -36,6 +36,7 @@ pub(super) enum Step {
     Dies(usize),
     /// The agent's machine is gone, and the agent loses its vote.
     IsRemoved(usize),
+    Deletes,
     Deploys,
     RollsBack,
     Saves,
@@ -101,13 +102,7 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
 
 /// Runs one story in a cluster whose agents all start with edition 1.
 pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, tracing: bool) -> Result<(), Violation> {
-    let mut world = World::new(Scenario::STORIES, rules, seed, tracing);
-    (1..=3).for_each(|agent| world.apply_step(Gets(agent, 1)));
-    world.wait_until_stable()?;
-    for step in steps {
-        world.apply_step(*step);
-        world.wait_until_stable()?;
-    }
+    let mut world = world_after(steps, rules, seed, tracing)?;
     world.run_until(world.now + 8 * SECOND)?;
     let exists = world.leader().map(|leader| world.stored_registry(leader).has(SITE));
     let found = exists.and_then(|exists| if exists { world.site.applied } else { Some(SiteFiles::of(0)) });
@@ -115,6 +110,57 @@ pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, traci
         return Ok(());
     }
     Err(Violation { invariant: "story", text: format!("{found:?} is applied, not {expected}"), at: world.now })
+}
+
+fn world_after(steps: &[Step], rules: Rules, seed: u64, tracing: bool) -> Result<World, Violation> {
+    let mut world = World::new(Scenario::STORIES, rules, seed, tracing);
+    (1..=3).for_each(|agent| world.apply_step(Gets(agent, 1)));
+    world.wait_until_stable()?;
+    for step in steps {
+        world.apply_step(*step);
+        world.wait_until_stable()?;
+    }
+    Ok(world)
+}
+
+#[test]
+fn a_pending_removal_of_an_uploaded_task_suggests_no_deployment() -> Result<(), Violation> {
+    let world = world_after(&[Deletes, Deploys, Gets(2, 0), Dies(1)], Rules::default(), 1, false)?;
+    let obstacles = world.leader_snapshot().tasks.get(SITE).unwrap().obstacles.clone();
+    let pending_change = obstacles.iter().find(|it| it.text.starts_with("n2 has a pending change"));
+    assert!(pending_change.is_some_and(|it| it.command().is_none()), "{obstacles:?}");
+    Ok(())
+}
+
+#[test]
+fn an_unchanged_older_module_is_no_edit_of_a_recreated_task() -> Result<(), Violation> {
+    let steps = [Edits(1, 11), Runs, Deletes, TakesFiles, Dies(1), Runs];
+    let world = world_after(&steps, Rules::default(), 1, false)?;
+    assert_eq!(world.site.applied, Some(SiteFiles { edition: 1, module: 11 }));
+    assert_eq!(world.leader_snapshot().tasks.get(SITE).unwrap().obstacles, []);
+    Ok(())
+}
+
+#[test]
+fn a_reload_stops_a_plan_that_has_not_read_its_module() -> Result<(), Violation> {
+    let mut world = world_after(&[], Rules::default(), 1, false)?;
+    let leader = world.leader().unwrap();
+    let options = DeployOptions { speculative: true, ..DeployOptions::default() };
+    let request =
+        Request::PlanRevision { caller: world.caller(leader), task: SITE.into(), source: Source::Files, options };
+    world.request(
+        leader,
+        request,
+        Box::new(|world, result| {
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains("while its plan was starting"), "{error}");
+            world.stats.count("plans stopped");
+        }),
+    );
+    world.apply_step(Gets(leader.host + 1, 2));
+    world.wait_until_stable()?;
+    assert_eq!(world.stats.get("plans stopped"), 1);
+    Ok(())
 }
 
 impl World {
@@ -168,6 +214,12 @@ impl World {
                 self.send_request(
                     leader.unwrap(),
                     Request::ChangeHolds { task: SITE.into(), changes: vec![HoldChange::Dismiss] },
+                );
+            }
+            Deletes => {
+                self.send_request(
+                    leader.unwrap(),
+                    Request::Delete { caller: self.caller(leader.unwrap()), task: SITE.into() },
                 );
             }
             Deploys => self.deploy(leader.unwrap(), SENT),

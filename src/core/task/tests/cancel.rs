@@ -43,6 +43,7 @@ fn a_cancelled_run_counts_as_cancelled_unless_it_succeeded() {
         ),
         (Outcome::Interrupted("the lease".to_owned()), "cancelled", Some(BY)),
         (Outcome::TimedOut("late".to_owned()), "cancelled", Some(BY)),
+        (Outcome::Unchanged, "cancelled", Some(BY)),
         (Outcome::Success, "success", None),
     ] {
         let mut world = World::idle_leader(vec![command("a")]);

@@ -64,6 +64,31 @@ fn an_unsaved_state_is_pushed_if_there_was_no_later_write() {
 }
 
 #[test]
+fn an_unsaved_state_does_not_take_the_lock_of_the_next_attempt_on_another_member() {
+    let mut world = World::new();
+    world.start(token(1, 1));
+    let next_attempt = StateCaller::Run { token: token(1, 1), agent: agent("a2") };
+    assert_eq!(world.ask(next_attempt, StateRequest::Lock { info: info("i") }), StateResponse::Done);
+    assert!(matches!(world.rescue(token(1, 1), with(1, &["a"])), StateResponse::Locked { .. }));
+    assert!(world.document().lock.is_some());
+}
+
+#[test]
+fn redelivering_an_unsaved_state_clears_no_warning() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["a"]));
+    let content = with(2, &["a", "b"]);
+    let cause = HoldCause::UploadUnsaved(aside_of(token(1, 1), &content));
+    for is_first in [true, false] {
+        let before = world.document();
+        assert_eq!(world.rescue(token(1, 1), content.clone()), StateResponse::Done);
+        let released = cause.changes("fw", &before, &world.document(), LIMIT).released;
+        assert_eq!(released.iter().any(|it| matches!(it, HoldChange::Saved { .. })), is_first);
+    }
+}
+
+#[test]
 fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
