@@ -113,14 +113,7 @@ impl RunEvent {
 
     /// Returns the name of the run's result.
     pub fn outcome(&self) -> &'static str {
-        match self.result {
-            RunResult::Success => "success",
-            RunResult::Planned => "planned",
-            RunResult::Failure => "failure",
-            RunResult::Cancelled => "cancelled",
-            RunResult::TimedOut => "timed-out",
-            RunResult::Interrupted => "interrupted",
-        }
+        self.result.as_str()
     }
 
     /// Returns CTS's `success` flag, which is also set for a plan that awaits approval.
@@ -143,7 +136,7 @@ impl RunEvent {
 
     /// Whether the run is a task failure. Canceled and interrupted runs are not.
     pub fn is_failure(&self) -> bool {
-        matches!(self.result, RunResult::Failure | RunResult::TimedOut)
+        self.result.is_failure()
     }
 }
 
@@ -163,6 +156,31 @@ pub enum RunResult {
     Planned,
     /// The agent died or lost its permission to run. The task runs again.
     Interrupted,
+}
+
+impl RunResult {
+    /// Returns the name used in the API and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Success => "success",
+            Self::Planned => "planned",
+            Self::Failure => "failure",
+            Self::Cancelled => "cancelled",
+            Self::TimedOut => "timed-out",
+            Self::Interrupted => "interrupted",
+        }
+    }
+
+    /// Whether the task failed, as opposed to being canceled or interrupted.
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::Failure | Self::TimedOut)
+    }
+
+    /// Whether a run with this result and trigger counts as its task's last run. An interrupted run does not, because
+    /// it is repeated. Neither does a drift check, because it applies nothing.
+    pub fn decides_status(self, trigger: Option<Trigger>) -> bool {
+        self != Self::Interrupted && trigger != Some(Trigger::DriftCheck)
+    }
 }
 
 /// A run in progress, which is either executing or backing off between attempts.
@@ -296,9 +314,9 @@ pub struct TaskReport {
 }
 
 impl TaskReport {
-    /// Returns the latest run, if it failed. Ignores drift checks, and interrupted runs, which are repeated.
+    /// Returns the latest run that [decides the status](RunResult::decides_status), if it failed.
     pub fn failed_run(&self) -> Option<&RunEvent> {
-        let latest = self.events.iter().find(|run| !run.is_interrupted() && !run.has_trigger(Trigger::DriftCheck));
+        let latest = self.events.iter().find(|run| run.result.decides_status(Trigger::parse(&run.trigger)));
         latest.filter(|run| run.is_failure())
     }
 }
@@ -310,6 +328,9 @@ pub const EVENTS_SHOWN: usize = 5;
 /// The maximum length of an event's error, in bytes. Longer errors are truncated to their tail, which contains the
 /// cause.
 pub const ERROR_MAX: usize = 4 * 1024;
+
+/// Starts the text of the `failed` obstacle. The CLI omits it beside the status *failing*, also for released agents.
+pub const LAST_RUN_FAILED: &str = "the last run failed";
 
 /// Stands for an earlier retry's error that equals the latest one, if there is no room to repeat it.
 pub const SAME_ERROR: &str = "the same error";

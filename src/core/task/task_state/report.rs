@@ -8,7 +8,7 @@ use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
-use crate::task::report::{ActiveRun, Activity, ERROR_MAX, RunEvent, RunResult, Status, TaskReport};
+use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
 impl TaskState {
@@ -209,7 +209,7 @@ impl TaskState {
         let task = self.name();
         let (kind, text) = match self.history.latest().map(|event| event.result) {
             Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was canceled"),
-            Some(RunResult::Failure) => (ObstacleKind::Failed, "the last run failed"),
+            Some(RunResult::Failure) => (ObstacleKind::Failed, LAST_RUN_FAILED),
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run timed out"),
             _ if self.history.attempts().has_stale_run() => {
                 (ObstacleKind::StaleRun, "a run on a paused machine outlived the last success, and may have undone it")
