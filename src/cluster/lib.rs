@@ -22,6 +22,7 @@ pub mod lease;
 pub mod member;
 pub mod membership;
 mod missing;
+pub mod no_leader;
 pub mod output;
 mod run_id;
 #[cfg(feature = "testing")]

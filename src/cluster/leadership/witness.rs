@@ -36,6 +36,7 @@ use quorate_proto::message::{Voter, Voters};
 
 use super::Rule;
 use super::node::Node;
+use crate::no_leader::MISSING;
 
 /// Key of the alarm about too few voters that can lead.
 const ALARM: &str = "witnesses";
@@ -139,7 +140,7 @@ pub(crate) fn explain_no_candidate(node: &Node) -> String {
         return "all voters are witnesses, which never become the leader: start one of them without role = \"witness\""
             .to_owned();
     }
-    format!("only witnesses are alive, which never become the leader; missing: {}", names(agents.into_iter()))
+    format!("only witnesses are alive, which never become the leader; {MISSING}{}", names(agents.into_iter()))
 }
 
 fn names<'a>(voters: impl Iterator<Item = &'a Voter>) -> String {

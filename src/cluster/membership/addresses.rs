@@ -17,6 +17,7 @@ use super::{Membership, scale};
 use crate::Now;
 use crate::collections::Collect as _;
 use crate::member::MemberState;
+use crate::no_leader::NO_RESPONSE;
 use crate::view::MemberView;
 
 /// The addresses of the configured seeds, by name.
@@ -130,7 +131,7 @@ impl Membership {
         } else {
             format!(", but receives traffic from {}", format_list(&live_members))
         };
-        Some(format!("{} gets no response from {}{suffix}", self.describe_self(), format_list(&unresponsive)))
+        Some(format!("{} gets{NO_RESPONSE}{}{suffix}", self.describe_self(), format_list(&unresponsive)))
     }
 
     fn silence_timeout(&self) -> Duration {

@@ -9,6 +9,7 @@ use super::{Election, Role};
 use crate::Now;
 use crate::leadership::node::Node;
 use crate::leadership::{version, witness};
+use crate::no_leader::{MISSING, NO_QUORUM};
 
 /// The leader that this agent knows.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +40,7 @@ pub(crate) fn explain_no_quorum(node: &Node, voters: &[Voter]) -> Option<String>
     let quorum_size = node.quorum().votes_needed(total);
     (alive < quorum_size && !node.is_solo).then(|| {
         format!(
-            "no quorum: {alive} of {total} voters are alive, {quorum_size} are needed; missing: {}",
+            "{NO_QUORUM}{alive} of {total} voters are alive, {quorum_size} are needed; {MISSING}{}",
             missing.join(", ")
         )
     })
