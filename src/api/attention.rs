@@ -22,7 +22,7 @@ use quorate_core::state::StateSummary;
 
 pub use self::states::orphaned_states as states_without_task;
 pub use self::zones::needs_definitions;
-use super::bodies::{Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
+use super::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
 
 /// The maximum number of names in a message.
 const LISTED_NAMES_MAX: usize = 8;
@@ -56,13 +56,23 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
         Err(reason) => {
             // The `no-leader` problem already reports that reason.
             let short_reason = reason.strip_suffix(&format!(": {}", cluster.reason)).unwrap_or(reason);
-            problems.push(ProblemBody::warning("tasks", Subject::cluster(), format!("unknown: {short_reason}")));
+            problems.push(ProblemBody::warning(
+                AttentionKind::Tasks,
+                Subject::cluster(),
+                format!("unknown: {short_reason}"),
+            ));
         }
     }
     match states {
         Ok(states) => problems.extend(states::problems(states, tasks.ok())),
         Err(_) if cluster.leader.is_none() => {}
-        Err(reason) => problems.push(ProblemBody::warning("states", Subject::cluster(), format!("unknown: {reason}"))),
+        Err(reason) => {
+            problems.push(ProblemBody::warning(
+                AttentionKind::States,
+                Subject::cluster(),
+                format!("unknown: {reason}"),
+            ));
+        }
     }
     sort_and_group(problems)
 }
@@ -79,14 +89,14 @@ fn sort_and_group(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
     for problem in problems {
         let clears_when = problem.obstacle.as_ref().map(|obstacle| obstacle.ends.clone());
         groups
-            .entry((problem.kind.clone(), problem.severity, message_words(&problem), clears_when))
+            .entry((problem.kind.to_string(), problem.severity.clone(), message_words(&problem), clears_when))
             .or_default()
             .push(problem);
     }
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.stable_sort_by_key(|group| {
         let first = &group[0];
-        (first.severity, first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
+        (first.severity.clone(), first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
     });
     let mut sorted = Vec::new();
     for (group_index, mut group) in groups.into_iter().enumerate() {

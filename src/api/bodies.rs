@@ -6,12 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::member::MemberState;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::task::report::{RunResult, Status};
 use quorate_proto::identity::AgentRole;
 use serde::{Deserialize, Serialize};
 
 mod access;
 mod attention;
 mod deployments;
+mod enums;
 mod errors;
 mod executors;
 mod health;
@@ -20,10 +24,12 @@ mod inputs;
 mod instances;
 mod inventories;
 mod keyring;
+mod last_run;
 mod leadership;
 mod log_notice;
 mod manual;
 mod members;
+mod open_enum;
 mod pause;
 mod plans;
 mod pools;
@@ -43,11 +49,12 @@ use quorate_core::state::StateSummary;
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
-pub use self::attention::{AttentionBody, ProblemBody, Severity, Subject};
+pub use self::attention::{AttentionBody, AttentionKind, ProblemBody, Severity, Subject};
 pub use self::deployments::{
     BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
     SentModule, TaskDirectoryBody, TaskHistory,
 };
+pub use self::enums::{ActivityState, RevisionStatus, RunState, SyncState};
 pub use self::errors::{AUDIT_REJECTION, ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
@@ -60,6 +67,7 @@ pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody,
 pub use self::log_notice::LogMarker;
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::members::{ForceLeaveWanted, Left};
+pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::pools::StaleSourceBody;
@@ -67,8 +75,8 @@ pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, State
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::rollout::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 pub use self::runs::{
-    CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunRequested,
-    RunText, Runs,
+    CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RunBody,
+    RunRequested, RunText, Runs, is_redacted_output,
 };
 pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
 pub use self::summary::{StatusSummary, SummaryStatus};
@@ -129,8 +137,7 @@ pub struct Member {
     /// Whether the member holds a valid lease, as far as the responding agent knows.
     pub leader: bool,
     /// `alive`, `suspect`, `down` or `left`.
-    #[cfg_attr(test, schemars(extend("enum" = ["alive", "suspect", "down", "left"])))]
-    pub state: String,
+    pub state: OpenEnum<MemberState>,
     /// Whether the member is a voter.
     pub voter: bool,
     /// SWIM incarnation.
@@ -162,7 +169,8 @@ impl Member {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Quorum {
     /// `quorum` or `alive`.
-    pub mode: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub mode: OpenEnum<LeadershipMode>,
     /// The number of voters.
     pub voters: usize,
     /// The number of voters that are alive.
@@ -238,8 +246,7 @@ pub struct TaskStatus {
     /// The task name.
     pub task_name: String,
     /// The status, as in CTS.
-    #[cfg_attr(test, schemars(extend("enum" = ["successful", "errored", "critical", "unknown"])))]
-    pub status: String,
+    pub status: OpenEnum<Status>,
     /// Whether the task is enabled.
     pub enabled: bool,
     /// Providers of the stored events.
@@ -355,7 +362,7 @@ pub struct ClusterTasksBody {
     /// How other agents' task configuration differs from the leader's, by agent and task.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(with = "BTreeMap<String, BTreeMap<String, String>>"))]
-    pub differences: BTreeMap<String, BTreeMap<String, DefinitionDiff>>,
+    pub differences: BTreeMap<String, BTreeMap<String, OpenEnum<DefinitionDiff>>>,
     /// The cluster pause, if one is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseBody>,
@@ -437,8 +444,7 @@ pub struct ClusterTaskBody {
     /// The task name.
     pub name: String,
     /// The status, as in CTS.
-    #[cfg_attr(test, schemars(extend("enum" = ["successful", "errored", "critical", "unknown"])))]
-    pub status: String,
+    pub status: OpenEnum<Status>,
     /// Whether the task is enabled.
     pub enabled: bool,
     /// The current activity.
@@ -568,8 +574,7 @@ pub struct Progress {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Activity {
     /// `idle`, `buffering`, `running`, `retrying` or `waiting`.
-    #[cfg_attr(test, schemars(extend("enum" = ["idle", "buffering", "running", "retrying", "waiting"])))]
-    pub state: String,
+    pub state: OpenEnum<ActivityState>,
     /// For `running`: the start time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
@@ -597,8 +602,7 @@ pub struct ActiveRunBody {
     pub success: bool,
     /// `success`, `failure`, `cancelled`, `timed-out`, `planned` or `interrupted`.
     #[serde(default)]
-    #[cfg_attr(test, schemars(extend("enum" = ["success", "failure", "cancelled", "timed-out", "planned", "interrupted"])))]
-    pub outcome: String,
+    pub outcome: OpenEnum<RunResult>,
     /// The start time, RFC 3339.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub start_time: String,
@@ -670,11 +674,18 @@ pub struct Reloaded {
     pub waiting: BTreeMap<String, Vec<String>>,
     /// On a follower: how its configuration files differ from the leader's.
     #[cfg_attr(test, schemars(with = "BTreeMap<String, String>"))]
-    pub differs: BTreeMap<String, DefinitionDiff>,
+    pub differs: BTreeMap<String, OpenEnum<DefinitionDiff>>,
     /// Settings that need a restart.
     pub needs_restart: Vec<String>,
     /// The request ID.
     pub request_id: String,
+}
+
+impl OpenEnum<DefinitionDiff> {
+    /// The difference as displayed to users.
+    pub fn label(&self) -> &str {
+        self.known().map_or(self.as_str(), |diff| diff.as_str())
+    }
 }
 
 /// `GET /v1/status/tasks`.

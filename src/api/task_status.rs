@@ -25,7 +25,7 @@ pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
     let error =
         task.failed_run().and_then(|run| run.error.as_deref()).or(attempt_error(task)).filter(|_| status != InSync);
     StatusSummary {
-        status,
+        status: status.into(),
         reason: reason.split_whitespace().collect::<Vec<_>>().join(" "),
         error: error.map(error_summary::summarize),
     }

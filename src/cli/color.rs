@@ -1,6 +1,8 @@
 //! Terminal colors, and sanitizing of text from other machines.
 
+use quorate_api::bodies::OpenEnum;
 use quorate_base::plain_text::is_control;
+use quorate_cluster::member::MemberState;
 
 /// The semantic style that determines a string's color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -69,11 +71,11 @@ fn color_sequence_len(text: &str) -> Option<usize> {
 }
 
 /// The style for the state of a member.
-pub(super) fn state_style(state: &str) -> Style {
-    match state {
-        "alive" => Style::Good,
-        "suspect" => Style::Warn,
-        "down" => Style::Bad,
+pub(super) fn state_style(state: &OpenEnum<MemberState>) -> Style {
+    match state.known() {
+        Some(MemberState::Alive) => Style::Good,
+        Some(MemberState::Suspect) => Style::Warn,
+        Some(MemberState::Down) => Style::Bad,
         _ => Style::Dim,
     }
 }

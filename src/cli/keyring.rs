@@ -250,12 +250,20 @@ fn write_key(file: &Path, key: &str) -> std::io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use quorate_api::bodies::KeyringKey;
+    use quorate_cluster::member::MemberState;
 
     use super::*;
 
     fn member(id: &str, unknown: Option<&str>) -> KeyringMember {
         let unknown = unknown.map(str::to_owned);
-        KeyringMember { id: id.to_owned(), state: String::new(), voter: true, revision: None, keys: vec![], unknown }
+        KeyringMember {
+            id: id.to_owned(),
+            state: MemberState::Alive.into(),
+            voter: true,
+            revision: None,
+            keys: vec![],
+            unknown,
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use quorate_api::bodies::{PauseBody, PauseStatus, PauseWanted};
 use quorate_api::endpoints::{GET_PAUSE, PAUSE, RESUME};
 use quorate_base::clock;
 use quorate_core::definition::duration;
+use quorate_core::task::ObstacleKind;
 use serde_json::json;
 
 use super::address::Address;
@@ -76,7 +77,7 @@ impl Force {
                 .ok()??
                 .obstacles
                 .into_iter()
-                .find(|it| it.name == "window" || it.name == "paused")
+                .find(|it| it.name == ObstacleKind::Window || it.name == ObstacleKind::Paused)
         };
         let Some(window) = (!self.force).then(fetch_obstacle).flatten() else { return String::new() };
         let lines =

@@ -44,7 +44,7 @@ fn render(body: &Body) -> String {
     push_list("in the files, but deleted at run time (they stay deleted)", &body.still_deleted);
     push_list("changed, but needs a restart", &body.needs_restart);
     let differences: Vec<String> =
-        body.differs.iter().map(|(task, difference)| format!("{task} ({})", difference.as_str())).collect();
+        body.differs.iter().map(|(task, difference)| format!("{task} ({})", difference.label())).collect();
     push_list("different from the leader's files", &differences);
     for (task, agents) in body.waiting.iter().filter(|&(task, _)| !body.still_deleted.contains(task)) {
         let missing_note = if agents.is_empty() {
@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(render(&quiet), "==> a1 has reloaded its configuration\n    no task changed\n");
         let body = Body { added: vec!["x".to_owned(), "y".to_owned()], ..quiet.clone() };
         assert_eq!(render(&body), "==> a1 has reloaded its configuration\n    added: x, y\n");
-        let differences = BTreeMap::from([("x".to_owned(), DefinitionDiff::OnlyHere)]);
+        let differences = BTreeMap::from([("x".to_owned(), DefinitionDiff::OnlyHere.into())]);
         let body = Body { leading: false, differs: differences, ..quiet };
         assert!(
             render(&body).contains(

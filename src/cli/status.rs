@@ -25,12 +25,15 @@ use quorate_api::bodies::{
     AccessBody, Cluster, ClusterHealthBody, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody,
 };
 use quorate_base::clock;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::access::AnonymousPolicy;
+use quorate_core::health::HealthStatus;
 use serde_json::Value;
 
 use self::attention::Section;
 pub(super) use self::holds::holds;
 use self::tasks::task_table;
-pub(super) use self::tasks::{add_reason, format_end_time, format_run_duration, status_style};
+pub(super) use self::tasks::{add_reason, format_end_time, format_run_duration};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
@@ -207,8 +210,8 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
     }
     let quorum = &cluster.quorum;
     let count = describe_voters(cluster);
-    match (quorum.mode.as_str(), quorum.held) {
-        ("alive", _) => {
+    match (quorum.mode.known(), quorum.held) {
+        (Some(LeadershipMode::Alive), _) => {
             let text = "not needed (leadership = \"alive\"): a network partition may cause two leaders";
             screen.line("Quorum", Style::Warn, text);
         }
@@ -266,10 +269,10 @@ fn write_details(screen: &mut StatusOutput, cluster: &Cluster) {
 /// Shows the verdict. The paragraphs below the members have the details of each problem.
 fn health_line(health: &ClusterHealthBody) -> (Style, String) {
     let problems: Vec<&str> = health.problems.iter().map(|problem| problem.text.as_str()).collect();
-    match health.status.as_str() {
-        "healthy" => (Style::Good, health.status.clone()),
-        "degraded" => (Style::Warn, format!("degraded: {}", problems.join("; "))),
-        _ => (Style::Bad, health.status.clone()),
+    match health.status.known() {
+        Some(HealthStatus::Healthy) => (Style::Good, health.status.to_string()),
+        Some(HealthStatus::Degraded) => (Style::Warn, format!("degraded: {}", problems.join("; "))),
+        _ => (Style::Bad, health.status.to_string()),
     }
 }
 
@@ -315,9 +318,9 @@ fn witness_line(witness: &WitnessBody) -> (Style, String) {
 
 /// Describes the permissions of anonymous callers.
 fn access_line(access: &AccessBody) -> &'static str {
-    match access.anonymous.as_str() {
-        "deny" => "by token or certificate only",
-        "read" => "by token or certificate; without one, callers may read",
+    match access.anonymous.known() {
+        Some(AnonymousPolicy::Deny) => "by token or certificate only",
+        Some(AnonymousPolicy::Read) => "by token or certificate; without one, callers may read",
         _ => {
             "by token or certificate; without one, callers may still change everything but tokens (default = \"write\")"
         }

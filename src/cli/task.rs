@@ -29,10 +29,14 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
-use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, StatusSummary, TaskChange};
+use quorate_api::bodies::{
+    ActivityState, ClusterTaskBody, ClusterTasksBody, DriftBody, OpenEnum, PlanBody, StatusSummary, TaskChange,
+};
 use quorate_api::endpoints::GET_CLUSTER_TASKS;
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
+use quorate_core::task::ObstacleKind;
+use quorate_core::task::report::RunResult;
 use quorate_report::error_summary;
 use serde_json::Value;
 
@@ -46,7 +50,7 @@ use super::program::Program;
 use super::stale;
 use super::status::digest::{Digest, steps};
 use super::status::tasks::Column;
-use super::status::{add_reason, format_end_time, format_run_duration, holds, status_style, summary, sync};
+use super::status::{add_reason, format_end_time, format_run_duration, holds, summary, sync};
 use super::table::{Table, WIDTH, cell, plain};
 use super::time;
 use super::view::{View, ViewArgs};
@@ -270,7 +274,9 @@ fn render_overview(row: &Digest<'_>, view: View) -> String {
         add_reason(&mut overview, task, now);
     }
     // A hold has its own paragraph below.
-    let is_shown = |name: &str| name == "held" || sync::reason(task).is_some_and(|reason| reason.name == name);
+    let is_shown = |name: &OpenEnum<ObstacleKind>| {
+        *name == ObstacleKind::Held || sync::reason(task).is_some_and(|reason| reason.name == *name)
+    };
     for obstacle in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
         overview.lines(
             Style::Warn,
@@ -342,7 +348,7 @@ fn render_fields(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View)
 /// The paragraph that opens `task show`: the status, its reason, and the cause of a failure.
 fn render_status(task: &ClusterTaskBody, view: View) -> String {
     let Some(StatusSummary { status, reason, error }) = &task.summary else { return String::new() };
-    let field = |label, value: &str| view.field(label, INDENT, summary::style(*status), value);
+    let field = |label, value: &str| view.field(label, INDENT, summary::style(status), value);
     field("Status", &format!("{}: {reason}", status.label()))
         + &field("Error", error.as_deref().unwrap_or_default())
         + "\n"
@@ -358,13 +364,16 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
     let mut runs = Table::new(&["RUN", "ENDED", "TOOK", "TRIGGER", "EPOCH", "OUTCOME"]);
     let pending_plan_id = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);
     for run in &task.events {
-        let (style, outcome) = match run.outcome.as_str() {
-            "planned" => (Style::Warn, if pending_plan_id == Some(&run.id) { "plan waits" } else { "planned" }),
-            _ if run.success => (status_style("successful"), "success"),
-            "cancelled" => (Style::Warn, "cancelled"),
-            "timed-out" => (status_style("errored"), "timed out"),
-            "interrupted" => (Style::Warn, "interrupted"),
-            _ => (status_style("errored"), "failure"),
+        let (style, outcome) = match run.outcome.known() {
+            Some(RunResult::Planned) => {
+                (Style::Warn, if pending_plan_id == Some(&run.id) { "plan waits" } else { "planned" })
+            }
+            None if !run.outcome.as_str().is_empty() => (Style::Warn, run.outcome.as_str()),
+            _ if run.success => (Style::Good, "success"),
+            Some(RunResult::Cancelled) => (Style::Warn, "cancelled"),
+            Some(RunResult::TimedOut) => (Style::Bad, "timed out"),
+            Some(RunResult::Interrupted) => (Style::Warn, "interrupted"),
+            _ => (Style::Bad, "failure"),
         };
         let is_repeated = view.is_terminal
             && error_above
@@ -428,7 +437,7 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
 
 /// For delegated runs, describes the task's current or last executor and why the task is waiting.
 fn executor_line(task: &ClusterTaskBody) -> String {
-    let is_running = task.activity.state == "running";
+    let is_running = task.activity.state == ActivityState::Running;
     let executor =
         task.agent.as_ref().map(|agent| if is_running { agent.clone() } else { format!("{agent} ran it last") });
     let parts: Vec<String> = [task.unplaced.clone(), executor].into_iter().flatten().collect();

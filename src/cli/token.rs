@@ -13,6 +13,7 @@ use quorate_api::endpoints::{
 };
 use quorate_base::clock;
 use quorate_config::Overrides;
+use quorate_core::access::{AnonymousPolicy, Role};
 use serde_json::{Value, json};
 
 use super::address::Address;
@@ -279,7 +280,7 @@ fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, view: View) -> 
     }
     let mut table = Table::new(&["ACCESSOR", "ROLE", "TASKS", "EXPIRES", "LAST USED", "DESCRIPTION"]);
     for token in tokens {
-        let style = if token.role == "admin" { Style::Warn } else { Style::Plain };
+        let style = if token.role == Role::Admin { Style::Warn } else { Style::Plain };
         table.row(vec![
             plain(&token.accessor),
             cell(style, &token.role),
@@ -301,7 +302,7 @@ fn render(token: &TokenBody, now: DateTime<FixedOffset>) -> String {
     render_fields(&[
         ("accessor", token.accessor.clone()),
         ("description", token.description.clone()),
-        ("role", token.role.clone()),
+        ("role", token.role.to_string()),
         ("tasks", if token.tasks.is_empty() { "all".to_owned() } else { token.tasks.join(", ") }),
         ("created", format!("{} by {}", format_timestamp(Some(&token.created), "-", now), token.created_by)),
         ("expires", format_timestamp(token.expires.as_ref(), "never", now)),
@@ -317,10 +318,10 @@ fn render_self(caller: &TokenSelf) -> String {
     };
     let roles: Vec<String> =
         caller.roles.iter().map(|scoped_role| format!("{}{}", scoped_role.role, tasks(&scoped_role.tasks))).collect();
-    let anonymous_access = match (caller.access, caller.anonymous.as_str()) {
+    let anonymous_access = match (caller.access, caller.anonymous.known()) {
         (false, _) => "has full access: access control is disabled (no `access` block)",
-        (true, "deny") => "has no access",
-        (true, "read") => "has read access",
+        (true, Some(AnonymousPolicy::Deny)) => "has no access",
+        (true, Some(AnonymousPolicy::Read)) => "has read access",
         (true, _) => "has full access, except to tokens",
     };
     render_fields(&[
@@ -332,6 +333,8 @@ fn render_self(caller: &TokenSelf) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::bodies::OpenEnum;
+
     use super::super::status::samples::sample;
     use super::*;
 
@@ -339,7 +342,7 @@ mod tests {
         TokenBody {
             accessor: accessor.to_owned(),
             description: "deploys the edge".to_owned(),
-            role: role.to_owned(),
+            role: OpenEnum::parse(role),
             tasks: vec!["web-*".to_owned()],
             created: "2026-11-22T03:00:00Z".to_owned(),
             created_by: "local user root (uid 0) at a local socket through a1".to_owned(),
@@ -378,14 +381,14 @@ mod tests {
             address: "127.0.0.1:1".to_owned(),
             agent: "a1".to_owned(),
             access: false,
-            anonymous: "write".to_owned(),
+            anonymous: AnonymousPolicy::Write.into(),
             roles: Vec::new(),
             token: None,
             request_id: String::new(),
         };
         assert!(render_self(&caller).contains("access control is disabled"));
         caller.access = true;
-        caller.anonymous = "deny".to_owned();
+        caller.anonymous = AnonymousPolicy::Deny.into();
         let tasks = vec!["web-*".to_owned()];
         caller.roles.push(quorate_api::bodies::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&caller);

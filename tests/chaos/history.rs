@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use quorate::api::bodies::{RunBody, Runs};
+use quorate::api::bodies::{OpenEnum, RunBody, Runs};
 use test_support::ApiClient;
 
 use crate::recorder::Record;
@@ -37,8 +37,8 @@ impl History {
             if !listed.insert(&run.id) {
                 self.contradictions.insert(format!("run {} of {} is listed twice", run.id, run.task));
             }
-            let Some(outcome) = &run.outcome else { continue };
-            if let Some(before) = self.outcomes.insert(run.id.clone(), outcome.clone()).filter(|it| it != outcome) {
+            let Some(outcome) = run.outcome.as_ref().map(OpenEnum::as_str) else { continue };
+            if let Some(before) = self.outcomes.insert(run.id.clone(), outcome.to_owned()).filter(|it| it != outcome) {
                 self.contradictions
                     .insert(format!("run {} of {} ended as {before} and as {outcome}", run.id, run.task));
             }
@@ -66,7 +66,8 @@ impl History {
 
 /// Proves that the history finds errors.
 pub(crate) fn self_test() {
-    let ended = |id: &str, outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new(id, "sync") };
+    let ended =
+        |id: &str, outcome: &str| RunBody { outcome: Some(OpenEnum::parse(outcome)), ..RunBody::new(id, "sync") };
     let mut record = Record::default();
     record.add_line("sync 1 r1 a make=web-1", Instant::now());
     record.add_line("sync 2 r2 b make=web-1", Instant::now());

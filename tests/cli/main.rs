@@ -13,6 +13,7 @@ use test_support::{free_port, quorate};
 
 mod failover;
 mod init;
+mod later_release;
 mod local;
 mod task_keys;
 mod task_status;

@@ -45,7 +45,7 @@ fn ran(site: &Site, number: usize, name: &str, times: usize) -> String {
     eventually(&format!("{name} has run {times} times"), || {
         let Some(task) = now(site, number, name) else { return false };
         place = task.agent.unwrap_or_default();
-        task.activity.state == "idle" && task.events.iter().filter(|run| run.success).count() >= times
+        task.activity.state.as_str() == "idle" && task.events.iter().filter(|run| run.success).count() >= times
     });
     place
 }
@@ -94,7 +94,9 @@ fn placement_respects_constraints_and_drains_across_failover() {
 
     // After a failover, each task is checked on its executor.
     eventually("the take-over is complete", || {
-        ["third", "pair"].iter().all(|name| now(site, 1, name).is_some_and(|task| task.activity.state == "idle"))
+        ["third", "pair"]
+            .iter()
+            .all(|name| now(site, 1, name).is_some_and(|task| task.activity.state.as_str() == "idle"))
             && executors(site, 1).iter().all(|it| it.running == 0)
     });
     // Without an ID, the agent that receives the request is drained.
@@ -117,7 +119,10 @@ fn a_new_leader_counts_its_inherited_runs_against_its_capacity() {
     let start_count = || started.path().read_dir().unwrap().count();
     let site = &mut shared(&tasks.concat());
     let running = |site: &Site| -> Vec<&str> {
-        names.into_iter().filter(|name| now(site, 1, name).is_some_and(|it| it.activity.state == "running")).collect()
+        names
+            .into_iter()
+            .filter(|name| now(site, 1, name).is_some_and(|it| it.activity.state.as_str() == "running"))
+            .collect()
     };
     // Let every task start once: a new leader assigns a task to its last executor without waiting for other members.
     eventually("a2 is at capacity", || start_count() == 2 && running(site).len() == 2);
@@ -140,7 +145,7 @@ fn a_failed_task_keeps_its_executor_and_a_binary_missing_everywhere_is_reported(
         |name: &str| format!("task {{\n name = \"{name}\"\n command = [\"{name}\"]\n policy {{ retries = 0 }}\n}}\n");
     let site = &shared(&(task("false") + &task("nowhere")));
     let has_failed =
-        |name: &str| now(site, 1, name).is_some_and(|it| it.activity.state == "idle" && !it.events.is_empty());
+        |name: &str| now(site, 1, name).is_some_and(|it| it.activity.state.as_str() == "idle" && !it.events.is_empty());
     eventually("both have failed", || has_failed("false") && has_failed("nowhere"));
     let home = now(site, 1, "false").unwrap().agent;
     for name in ["false", "nowhere", "false"] {

@@ -228,8 +228,8 @@ task {{
                 self.site[on].get("/v1/cluster/tasks").filter(|it| it.status == 200 && it.stale_since.is_none());
             let task = answer?.json::<ClusterTasksBody>().tasks.into_iter().find(|task| task.name == "edge")?;
             let run = task.events.into_iter().next().filter(|run| Some(&*run.id) != before)?;
-            assert_ne!(run.outcome, "failure", "{:?}", run.error);
-            (run.success && task.activity.state == "idle").then_some(run.id)
+            assert_ne!(run.outcome.as_str(), "failure", "{:?}", run.error);
+            (run.success && task.activity.state.as_str() == "idle").then_some(run.id)
         })
     }
 

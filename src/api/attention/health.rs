@@ -2,10 +2,12 @@
 
 use chrono::{DateTime, Utc};
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::no_leader;
 use quorate_core::health::ProblemKind;
 
 use super::vitals;
-use crate::bodies::{Cluster, HealthProblemBody, Member, ProblemBody, Subject};
+use crate::bodies::{AttentionKind, Cluster, HealthProblemBody, Member, OpenEnum, ProblemBody, Subject};
 
 /// Returns the problems that degrade the cluster's health.
 pub(super) fn verdict(cluster: &Cluster) -> Vec<HealthProblemBody> {
@@ -14,7 +16,7 @@ pub(super) fn verdict(cluster: &Cluster) -> Vec<HealthProblemBody> {
 
 /// Finds the problems in a response without `health`. They need no text, because [`explain`] has details for each.
 fn verdict_of_older_agent(cluster: &Cluster) -> Vec<HealthProblemBody> {
-    let down = cluster.members.iter().filter(|member| member.state == "down");
+    let down = cluster.members.iter().filter(|member| member.state == MemberState::Down);
     let mut found = down.map(|member| (ProblemKind::Down, Some(&member.id))).collect_set();
     found.extend(cluster.leader.is_none().then_some((ProblemKind::NoLeader, None)));
     found.extend(witness_error(cluster).map(|_| (ProblemKind::Witness, None)));
@@ -24,7 +26,7 @@ fn verdict_of_older_agent(cluster: &Cluster) -> Vec<HealthProblemBody> {
         found.extend(details.replication_faults.iter().map(|it| (ProblemKind::CannotReplicate, Some(&it.member))));
     }
     let bodies = found.into_iter().map(|(kind, member)| HealthProblemBody {
-        kind: kind.as_str().to_owned(),
+        kind: kind.into(),
         member: member.cloned(),
         text: String::new(),
     });
@@ -35,10 +37,10 @@ fn verdict_of_older_agent(cluster: &Cluster) -> Vec<HealthProblemBody> {
 pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let subject = problem.member.as_deref().map_or_else(Subject::cluster, Subject::agent);
     let id = subject.name.as_str();
-    let warning = |text: String| ProblemBody::warning(&problem.kind, subject.clone(), text);
+    let warning = |text: String| ProblemBody::warning(OpenEnum::parse(problem.kind.as_str()), subject.clone(), text);
     let absence =
         |text| ProblemBody { since: member(cluster, id).and_then(|it| it.state_since.clone()), ..warning(text) };
-    let entries = match problem.known_kind() {
+    let entries = match problem.kind.known() {
         Some(ProblemKind::NoLeader) => Vec::from_iter(no_leader(cluster)),
         Some(ProblemKind::Down) => {
             let (local, remote) = (address_suffix(cluster, &cluster.observed_by), address_suffix(cluster, id));
@@ -74,9 +76,12 @@ fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
     }
     let is_bootstrapped = cluster.details.as_ref().is_none_or(|details| details.formed);
     let state = if is_bootstrapped && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
-    let explanation =
-        if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches("no quorum: ") };
-    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {explanation}")))
+    let explanation = no_leader::explanation(reason);
+    Some(ProblemBody::critical(
+        AttentionKind::NoLeader,
+        Subject::cluster(),
+        format!("{observed_by} {state}: {explanation}"),
+    ))
 }
 
 fn witness_error(cluster: &Cluster) -> Option<&str> {
@@ -122,15 +127,22 @@ mod tests {
             for id in ["a2", "a3"] {
                 let problem = json!({"kind": kind, "member": id, "text": "verdict"});
                 let found = list(&json!({"status": "degraded", "failure_tolerance": 0, "problems": [problem]}));
-                let matching = found.iter().filter(|it| it.kind == kind && it.subject.name == id);
+                let matching = found.iter().filter(|it| it.kind.as_str() == kind && it.subject.name == id);
                 assert_eq!(matching.count(), 1, "{kind} of {id}: {found:?}");
             }
         }
     }
 
     #[test]
+    fn every_kind_of_health_problem_is_an_attention_kind() {
+        for kind in ProblemKind::ALL {
+            assert!(OpenEnum::<AttentionKind>::parse(kind.as_str()).known().is_some(), "{kind:?}");
+        }
+    }
+
+    #[test]
     fn only_the_wider_warnings_go_beyond_the_verdict_if_there_is_one() {
-        let kinds = |health| list(&health).into_iter().map(|problem| problem.kind).collect::<Vec<_>>();
+        let kinds = |health| list(&health).into_iter().map(|problem| problem.kind.to_string()).collect::<Vec<_>>();
         let healthy = json!({"status": "healthy", "failure_tolerance": 0, "problems": []});
         assert_eq!(kinds(healthy), ["cannot-work", "certificate"]);
         assert_eq!(kinds(Value::Null), ["cannot-work", "certificate", "cannot-replicate"]);

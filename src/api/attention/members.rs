@@ -2,15 +2,18 @@
 
 use chrono::{DateTime, Utc};
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::member::MemberState;
 use quorate_core::health::ProblemKind;
 
 use super::{format_names, health, vitals};
 use crate::bodies::{
-    Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ProblemBody, Subject,
+    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ProblemBody,
+    Subject,
 };
 
 pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
-    let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
+    let alarms =
+        cluster.alarms.iter().map(|text| ProblemBody::critical(AttentionKind::Alarm, Subject::cluster(), text));
     let verdict = health::verdict(cluster);
     let explained = verdict.iter().flat_map(|problem| health::explain(problem, cluster, now));
     let mut problems: Vec<_> = alarms.chain(explained).collect();
@@ -20,7 +23,7 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
     // stored yet, and a short-lived certificate.
     for id in details.vitals.keys().chain([&cluster.observed_by]).collect_set() {
         let is_explained =
-            |kind| verdict.iter().any(|it| it.known_kind() == Some(kind) && it.member.as_ref() == Some(id));
+            |kind: ProblemKind| verdict.iter().any(|it| it.kind == kind && it.member.as_ref() == Some(id));
         if !is_explained(ProblemKind::CannotWork) {
             problems.extend(vitals::work_problems(cluster, id));
         }
@@ -45,7 +48,7 @@ fn missing_notify_blocks(cluster: &Cluster, details: &Details) -> Vec<ProblemBod
              them to its configuration and restart it",
             format_names(&missing)
         );
-        (!missing.is_empty()).then(|| ProblemBody::warning("notify-missing", Subject::agent(id), text))
+        (!missing.is_empty()).then(|| ProblemBody::warning(AttentionKind::NotifyMissing, Subject::agent(id), text))
     });
     problems.collect()
 }
@@ -53,7 +56,7 @@ fn missing_notify_blocks(cluster: &Cluster, details: &Details) -> Vec<ProblemBod
 /// Reports agents whose configured tasks differ from the cluster's definitions.
 pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
     tasks.differences.iter().map(|(id, diffs)| {
-        let names: Vec<String> = diffs.iter().map(|(task, diff)| format!("{task} {}", diff.as_str())).collect();
+        let names: Vec<String> = diffs.iter().map(|(task, diff)| format!("{task} {}", diff.label())).collect();
         let mut text =
             format!("the configuration files of {id} differ from the active configuration: {}", format_names(&names));
         if *id == tasks.answered_by
@@ -64,7 +67,7 @@ pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
                  enough, `quorate task deploy {task}`"
             );
         }
-        ProblemBody::warning("files-differ", Subject::agent(id), text)
+        ProblemBody::warning(AttentionKind::FilesDiffer, Subject::agent(id), text)
     })
 }
 
@@ -76,7 +79,8 @@ pub(super) fn differing_modules(cluster: &Cluster, tasks: &[ClusterTaskBody]) ->
 
 /// Reports voters that are down or stopped, if removing them would improve failure tolerance.
 fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
-    let stopped_voters = cluster.members.iter().filter(|it| it.voter && matches!(it.state.as_str(), "down" | "left"));
+    let stopped_voters =
+        cluster.members.iter().filter(|it| it.voter && it.state.is_any(&[MemberState::Down, MemberState::Left]));
     let stopped_voters: Vec<&str> = stopped_voters.map(|member| member.id.as_str()).collect();
     let remaining_voters = cluster.quorum.voters.saturating_sub(stopped_voters.len());
     if cluster.leader.is_none() || stopped_voters.is_empty() || remaining_voters / 2 + 1 >= cluster.quorum.needed {
@@ -87,7 +91,7 @@ fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
         format_names(&stopped_voters)
     );
     let commands: Vec<String> = stopped_voters.iter().map(|id| format!("quorate force-leave {id}")).collect();
-    Some(ProblemBody::warning("dead-voters", Subject::cluster(), text).with_command(commands.join(" && ")))
+    Some(ProblemBody::warning(AttentionKind::DeadVoters, Subject::cluster(), text).with_command(commands.join(" && ")))
 }
 
 fn module_mismatch(
@@ -111,7 +115,7 @@ fn module_mismatch(
     let problem = |explanation| {
         let text =
             format!("the files of {id} differ from the revision of: {}; {explanation}", format_names(&differing_tasks));
-        ProblemBody::warning("copies-differ", Subject::agent(id), text)
+        ProblemBody::warning(AttentionKind::CopiesDiffer, Subject::agent(id), text)
     };
     if cluster.leader.as_deref() != Some(id) {
         return Some(problem("runs use the revision"));

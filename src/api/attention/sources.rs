@@ -2,7 +2,7 @@
 
 use quorate_source::limit;
 
-use crate::bodies::{ClusterTasksBody, ProblemBody, SourceBody, Subject};
+use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, SourceBody, Subject};
 
 pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     // A leader of an older release sends only `consul`.
@@ -18,7 +18,11 @@ fn source_problems(source: &SourceBody) -> Vec<ProblemBody> {
     };
     let mut problems = Vec::new();
     for warning in &source.warnings {
-        problems.push(ProblemBody::warning("source-warning", subject(), format!("{source_label}: {warning}")));
+        problems.push(ProblemBody::warning(
+            AttentionKind::SourceWarning,
+            subject(),
+            format!("{source_label}: {warning}"),
+        ));
     }
     for fault in &source.faults {
         let queries = match &fault.queries[..] {
@@ -27,14 +31,14 @@ fn source_problems(source: &SourceBody) -> Vec<ProblemBody> {
         };
         let text = format!("{source_label}: {queries} failed, retrying: {}", limit::with_advice(&fault.error));
         let since = Some(fault.since.clone());
-        problems.push(ProblemBody { since, ..ProblemBody::critical("source-failing", subject(), text) });
+        problems.push(ProblemBody { since, ..ProblemBody::critical(AttentionKind::SourceFailing, subject(), text) });
     }
     if source.faults.is_empty() && source.waiting > 0 {
         let text = format!(
             "{source_label}: {} of {} queries are waiting for their first response",
             source.waiting, source.watched
         );
-        problems.push(ProblemBody::warning("source-waiting", subject(), text));
+        problems.push(ProblemBody::warning(AttentionKind::SourceWaiting, subject(), text));
     }
     problems
 }

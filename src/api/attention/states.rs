@@ -8,14 +8,14 @@ use quorate_core::state::{StateSummary, UnsavedStateSummary};
 use quorate_core::workspace::IMPORT_PERMISSIONS;
 
 use super::format_names;
-use crate::bodies::{ClusterTasksBody, ProblemBody, Subject};
+use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, Subject};
 
 pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
     for state in states {
         for unsaved in state.errored.iter().filter(|it| !is_lost_apply(&state.task, it, tasks)) {
             let text = unsaved.text.strip_suffix(&unsaved.command).unwrap_or(&unsaved.text).trim_end();
-            let problem = ProblemBody::critical("state-not-saved", Subject::state(&state.task), text);
+            let problem = ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state(&state.task), text);
             problems.push(problem.with_command(&unsaved.command));
         }
     }
@@ -25,7 +25,7 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
              {name}`, which cannot be undone, or move it to a task, whose next run destroys the resources that its \
              module does not define"
         );
-        let problem = ProblemBody::warning("unused-state", Subject::state(name), text);
+        let problem = ProblemBody::warning(AttentionKind::UnusedState, Subject::state(name), text);
         problems.push(problem.with_command(format!("quorate state move {name} TASK")));
     }
     problems
@@ -37,7 +37,7 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     for task in &tasks.tasks {
         problems.extend(task.unimported_state_warning.iter().map(|warning| {
             let text = format!("{}: {warning}. Otherwise, dismiss this warning", task.name);
-            ProblemBody::warning("unimported-state", Subject::state(&task.name), text)
+            ProblemBody::warning(AttentionKind::UnimportedState, Subject::state(&task.name), text)
                 .with_command(dismiss_command(&task.name))
         }));
     }
@@ -52,7 +52,8 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
             format_names(&names)
         );
         problems.push(
-            ProblemBody::warning("state-search-denied", Subject::cluster(), text).with_command(dismiss_command(first)),
+            ProblemBody::warning(AttentionKind::StateSearchDenied, Subject::cluster(), text)
+                .with_command(dismiss_command(first)),
         );
     }
     problems

@@ -1,9 +1,10 @@
 //! The problems of one task.
 
+use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Trigger};
 use quorate_report::error_summary;
 
-use crate::bodies::{ActiveRunBody, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
+use crate::bodies::{AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
 
 /// Obstacles that result from, or wait for, an operator's decision. These are not faults.
 const OPERATOR_DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
@@ -16,8 +17,9 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     );
     let holds = task.holds.iter().map(|it| hold(task, it));
     let needs_operator =
-        |it: &&ObstacleBody| task.enabled && it.command.is_some() && !it.chosen && it.name != ObstacleKind::Held.name();
-    let obstacles = task.obstacles.iter().filter(needs_operator).map(|it| obstacle_problem("obstacle", task, it));
+        |it: &&ObstacleBody| task.enabled && it.command.is_some() && !it.chosen && it.name != ObstacleKind::Held;
+    let obstacles =
+        task.obstacles.iter().filter(needs_operator).map(|it| obstacle_problem(AttentionKind::Obstacle, task, it));
     for problem in holds.chain(obstacles) {
         // This may be why the task is out of sync, or an already suggested command may fix both problems.
         let is_duplicate = |existing: &ProblemBody| {
@@ -30,25 +32,25 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     problems.extend(drift_problem(task));
     if task.enabled {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
-        problems.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
-        problems.extend(task.target_warnings.iter().map(|text| warning("unreachable-target", text)));
-        problems.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
-        problems.extend(task.killed_listener_warning.iter().map(|text| warning("killed-listener", text)));
-        problems.extend(task.definition_warnings.iter().map(|text| warning("definition", text)));
+        problems.extend(task.stale_sources.iter().map(|source| warning(AttentionKind::StaleSource, &source.text)));
+        problems.extend(task.target_warnings.iter().map(|text| warning(AttentionKind::UnreachableTarget, text)));
+        problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
+        problems.extend(task.killed_listener_warning.iter().map(|text| warning(AttentionKind::KilledListener, text)));
+        problems.extend(task.definition_warnings.iter().map(|text| warning(AttentionKind::Definition, text)));
     }
     if task.files_rolled_back {
         let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \
              this task reapplies it";
-        problems.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning(AttentionKind::RolledBack, Subject::task(&task.name), text));
     }
     if task.repository_rolled_back {
         let text = "it was rolled back, but its repository still has the change: revert or fix it there, and deploy \
                     that commit. Until then, -task-dir skips this task";
-        problems.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning(AttentionKind::RolledBack, Subject::task(&task.name), text));
     }
     if task.revision.as_ref().is_some_and(|revision| !revision.stored) {
         let text = "its module is too large for the cluster, so only agents with the same files can run it";
-        problems.push(ProblemBody::warning("module-not-stored", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning(AttentionKind::ModuleNotStored, Subject::task(&task.name), text));
     }
     problems
 }
@@ -57,20 +59,20 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
 fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
     let sync = task.sync.as_ref()?;
     let reason = sync.reason.as_ref()?;
-    let run = failed_run(task);
+    let run = task.unsuccessful_run();
     let is_stuck = !reason.chosen && (run.is_some() || task.unplaced.is_some());
     (sync.needs_person || sync.overdue || is_stuck).then(|| ProblemBody {
         since: sync.since.clone(),
         error: run.and_then(|run| run.error.as_deref()).map(error_summary::summarize),
         run: run.map(|run| run.id.clone()),
-        ..obstacle_problem("behind", task, reason)
+        ..obstacle_problem(AttentionKind::Behind, task, reason)
     })
 }
 
-fn obstacle_problem(kind: &str, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
-    let is_decision = obstacle.chosen || OPERATOR_DECISIONS.iter().any(|kind| kind.name() == obstacle.name);
+fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
+    let is_decision = obstacle.chosen || obstacle.name.is_any(&OPERATOR_DECISIONS);
     ProblemBody {
-        severity: if is_decision { Severity::Warning } else { Severity::Critical },
+        severity: if is_decision { Severity::Warning } else { Severity::Critical }.into(),
         command: obstacle.command.clone(),
         obstacle: Some(obstacle.clone()),
         ..ProblemBody::warning(kind, Subject::task(&task.name), &obstacle.text)
@@ -79,38 +81,39 @@ fn obstacle_problem(kind: &str, task: &ClusterTaskBody, obstacle: &ObstacleBody)
 
 /// Reports a failure that no obstacle explains, for example while the task waits for a window or there is no leader.
 fn failure_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
-    let run = failed_run(task)?;
+    let run = task.unsuccessful_run()?;
     // Ignore a disabled task, unless its resources are partially destroyed.
     if !task.enabled && Trigger::parse(&run.trigger) != Some(Trigger::Destroy) {
         return None;
     }
-    let (severity, text) = match run.outcome.as_str() {
-        "cancelled" => (Severity::Warning, "the last run was canceled"),
-        "timed-out" => (Severity::Critical, "the last run timed out"),
+    let (severity, text) = match run.outcome.known() {
+        Some(RunResult::Cancelled) => (Severity::Warning, "the last run was canceled"),
+        Some(RunResult::TimedOut) => (Severity::Critical, "the last run timed out"),
         _ => (Severity::Critical, "the last run failed"),
     };
     Some(ProblemBody {
-        severity,
+        severity: severity.into(),
         since: Some(run.end_time.clone()),
         error: run.error.as_deref().map(error_summary::summarize),
         run: Some(run.id.clone()),
-        ..ProblemBody::warning("failed", Subject::task(&task.name), text)
+        ..ProblemBody::warning(AttentionKind::Failed, Subject::task(&task.name), text)
     })
 }
 
 /// Reports a pending plan from the last run, which is the only evidence available without a leader.
 fn pending_plan_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
-    let run = task.events.first()?;
-    (task.sync.is_none() && run.outcome == "planned").then(|| ProblemBody {
+    let run = task.latest_event()?;
+    (task.sync.is_none() && run.outcome == RunResult::Planned).then(|| ProblemBody {
         run: Some(run.id.clone()),
-        ..ProblemBody::warning("not-applied", Subject::task(&task.name), "the last run only created a plan")
+        ..ProblemBody::warning(AttentionKind::NotApplied, Subject::task(&task.name), "the last run only created a plan")
     })
 }
 
 fn hold(task: &ClusterTaskBody, hold: &HoldBody) -> ProblemBody {
-    let (kind, severity) = if hold.held { ("held", Severity::Critical) } else { ("marked", Severity::Warning) };
+    let (kind, severity) =
+        if hold.held { (AttentionKind::Held, Severity::Critical) } else { (AttentionKind::Marked, Severity::Warning) };
     ProblemBody {
-        severity,
+        severity: severity.into(),
         since: Some(hold.since.clone()),
         run: hold.run.clone(),
         ..ProblemBody::warning(kind, Subject::task(&task.name), &hold.text).with_command(&hold.command)
@@ -124,18 +127,13 @@ fn drift_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
         let error = Some(error_summary::summarize(check.error.as_deref()?));
         return Some(ProblemBody {
             error,
-            ..ProblemBody::warning("drift-unknown", subject, "the last drift check failed")
+            ..ProblemBody::warning(AttentionKind::DriftUnknown, subject, "the last drift check failed")
         });
     };
     Some(ProblemBody {
         since: Some(drift.since.clone()),
         run: Some(drift.run.clone()),
         resources: drift.resources.iter().take(RESOURCES_MAX).cloned().collect(),
-        ..ProblemBody::warning("drift", subject, &drift.text)
+        ..ProblemBody::warning(AttentionKind::Drift, subject, &drift.text)
     })
-}
-
-/// Returns the latest run if it did not succeed. Interrupted runs are ignored because they are retried.
-fn failed_run(task: &ClusterTaskBody) -> Option<&ActiveRunBody> {
-    task.events.iter().find(|run| run.outcome != "interrupted").filter(|run| !run.success)
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::bodies::Severity;
+use crate::bodies::{ApiEnum as _, Severity};
 
 #[test]
 fn buffer_periods_and_closed_windows_do_not_need_attention() {
@@ -38,7 +38,11 @@ fn deploy_is_suggested_only_for_differing_files_on_the_leader() {
 fn a_certificate_needs_attention_two_weeks_before_it_expires() {
     for (day, expected) in [("25", None), ("23", Some(Severity::Warning)), ("09", Some(Severity::Critical))] {
         let health = json!({"health_score": 0, "certificate_expiry": format!("2026-11-{day}T00:00:00Z")});
-        assert_eq!(list(&json!({"a2": health}), &[]).first().map(|problem| problem.severity), expected, "{day}");
+        assert_eq!(
+            list(&json!({"a2": health}), &[]).first().and_then(|problem| problem.severity.known()),
+            expected,
+            "{day}"
+        );
     }
 }
 
@@ -50,6 +54,27 @@ fn time_zones_are_compared_by_utc_offset_rather_than_name() {
     assert_eq!(beside_utc(json!({"health_score": 0})), []);
     let text = &beside_utc(member("Asia/Tokyo", 32_400))[0].text;
     assert!(text.contains("(a1 UTC, a2 Asia/Tokyo)") && text.ends_with(": nightly"), "{text}");
+}
+
+#[test]
+fn a_canceled_drift_check_is_no_problem_and_hides_no_failure() {
+    let run = |outcome: &str, trigger: &str| {
+        json!({"id": outcome, "success": outcome == "success", "outcome": outcome, "trigger": trigger,
+               "start_time": "", "end_time": "", "epoch": 1})
+    };
+    for (outcome, expected) in [("success", vec![]), ("failure", vec!["the last run failed"])] {
+        let mut web = task("web", &[window()]);
+        web["events"] = json!([run("cancelled", "drift-check"), run(outcome, "request")]);
+        assert_eq!(list(&json!({}), &[web]).iter().map(|it| it.text.as_str()).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn the_manual_lists_every_kind_of_problem() {
+    let page = include_str!("../../../docs/monitoring.md");
+    for kind in AttentionKind::VARIANTS {
+        assert!(page.contains(&format!("`{}`", kind.api_name())), "docs/monitoring.md is missing {kind:?}");
+    }
 }
 
 /// Returns the problems of a two-agent cluster on November 10, with `a1` as the leader.

@@ -6,7 +6,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use quorate_source::limit;
 
 use super::format_names;
-use crate::bodies::{Cluster, MemberHealthBody, ProblemBody, Severity, Subject};
+use crate::bodies::{AttentionKind, Cluster, MemberHealthBody, ProblemBody, Severity, Subject};
 
 /// How long before expiry a certificate is listed. A short-lived one degrades the cluster's health only later.
 const CERTIFICATE_WARNING_PERIOD: TimeDelta = TimeDelta::days(14);
@@ -35,7 +35,7 @@ fn not_ready(cluster: &Cluster, id: &str) -> Option<ProblemBody> {
     } else {
         of(cluster, id)?.not_ready.as_ref().filter(|_| has_leader)?
     };
-    Some(ProblemBody::warning("not-ready", Subject::agent(id), format!("{id} is not ready: {reason}")))
+    Some(ProblemBody::warning(AttentionKind::NotReady, Subject::agent(id), format!("{id} is not ready: {reason}")))
 }
 
 /// Returns the problems that must be fixed on an agent's host.
@@ -47,19 +47,23 @@ fn host_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
         let message = format!("{source}{}", limit::with_advice(error));
         problems.push(if health.only_pool_sources_fail {
             ProblemBody::warning(
-                "cannot-work",
+                AttentionKind::CannotWork,
                 Subject::agent(id),
                 format!("{id} cannot read a pool source: {message}"),
             )
         } else {
-            ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot run tasks: {message}"))
+            ProblemBody::critical(
+                AttentionKind::CannotWork,
+                Subject::agent(id),
+                format!("{id} cannot run tasks: {message}"),
+            )
         });
     }
     if !health.terraform_too_old_for.is_empty() {
         let binary = health.terraform.as_deref().unwrap_or("Terraform");
         let tasks = format_names(&health.terraform_too_old_for);
         let text = format!("{binary} on {id} is too old for the stored state of: {tasks}; upgrade it on that agent");
-        problems.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
+        problems.push(ProblemBody::critical(AttentionKind::TerraformTooOld, Subject::agent(id), text));
     }
     problems
 }
@@ -69,7 +73,7 @@ pub(super) fn host_warnings(id: &str, health: &MemberHealthBody) -> Vec<ProblemB
     let mut problems = Vec::new();
     if let Some(warning) = &health.registration_warning {
         problems.push(ProblemBody::warning(
-            "registration",
+            AttentionKind::Registration,
             Subject::agent(id),
             format!("{id} is healthy, but {warning}"),
         ));
@@ -77,11 +81,11 @@ pub(super) fn host_warnings(id: &str, health: &MemberHealthBody) -> Vec<ProblemB
     if health.slow_disk {
         let text =
             format!("{id} has a slow disk, so runs and elections take longer: check the storage of its `data_dir`");
-        problems.push(ProblemBody::warning("slow-disk", Subject::agent(id), text));
+        problems.push(ProblemBody::warning(AttentionKind::SlowDisk, Subject::agent(id), text));
     }
     if health.health_score > HEALTH_SCORE_NORMAL {
         let text = format!("{id} is running slowly: its host or network is overloaded");
-        problems.push(ProblemBody::warning("slow", Subject::agent(id), text));
+        problems.push(ProblemBody::warning(AttentionKind::Slow, Subject::agent(id), text));
     }
     problems
 }
@@ -94,7 +98,7 @@ fn standby_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     }
     let texts =
         by_reason.iter().map(|(reason, tasks)| format!("{id} is not ready for {}: {reason}", format_names(tasks)));
-    texts.map(|text| ProblemBody::warning("not-prepared", Subject::agent(id), text)).collect()
+    texts.map(|text| ProblemBody::warning(AttentionKind::NotPrepared, Subject::agent(id), text)).collect()
 }
 
 pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: DateTime<Utc>) -> Option<ProblemBody> {
@@ -109,6 +113,9 @@ pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: DateTime<Utc
          `config init` generated it. Then copy it to {id}; no restart is needed",
         expires_at.format("%Y-%m-%d at %H:%M UTC")
     );
-    let problem = ProblemBody { severity, ..ProblemBody::warning("certificate", Subject::agent(id), text) };
+    let problem = ProblemBody {
+        severity: severity.into(),
+        ..ProblemBody::warning(AttentionKind::Certificate, Subject::agent(id), text)
+    };
     Some(problem.with_command("quorate config init -out DIR -renew"))
 }

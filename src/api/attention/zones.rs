@@ -1,7 +1,7 @@
 //! Warns when a leader change would shift a schedule that uses local time.
 
 use super::format_names;
-use crate::bodies::{Cluster, ProblemBody, Subject, TaskObject};
+use crate::bodies::{AttentionKind, Cluster, ProblemBody, Subject, TaskObject};
 
 /// Whether the list depends on the definitions of the tasks, which are costly to read.
 pub fn needs_definitions(cluster: &Cluster) -> bool {
@@ -23,7 +23,7 @@ pub(super) fn problem(cluster: &Cluster, definitions: &[TaskObject]) -> Option<P
          leader changes: {}",
         format_names(&local_time_tasks)
     );
-    Some(ProblemBody::warning("time-zones", Subject::cluster(), text))
+    Some(ProblemBody::warning(AttentionKind::TimeZones, Subject::cluster(), text))
 }
 
 /// Lists each non-witness agent with its time zone, unless their UTC offsets always match.

@@ -1,7 +1,9 @@
 //! Bodies for tokens and access.
 
-use quorate_core::access::Role;
+use quorate_core::access::{AnonymousPolicy, Role};
 use serde::{Deserialize, Serialize};
+
+use super::OpenEnum;
 
 /// The request `POST /v1/tokens`.
 #[derive(Debug, Deserialize)]
@@ -33,8 +35,7 @@ pub struct TokenBody {
     /// The token's purpose.
     pub description: String,
     /// `read`, `operate` or `admin`.
-    #[cfg_attr(test, schemars(extend("enum" = ["read", "operate", "admin"])))]
-    pub role: String,
+    pub role: OpenEnum<Role>,
     /// The task name patterns that the token covers. Empty means all tasks.
     pub tasks: Vec<String>,
     /// The creation time, RFC 3339 in UTC.
@@ -123,8 +124,7 @@ pub struct TokenSelf {
     /// Whether there is an `access` block.
     pub access: bool,
     /// Permissions of anonymous callers: `deny`, `read` or `write`.
-    #[cfg_attr(test, schemars(extend("enum" = ["deny", "read", "write"])))]
-    pub anonymous: String,
+    pub anonymous: OpenEnum<AnonymousPolicy>,
     /// The caller's additional permissions.
     pub roles: Vec<TokenRole>,
     /// The token of the request, if there is one.
@@ -140,8 +140,7 @@ pub struct AccessBody {
     /// Whether there is an `access` block.
     pub enabled: bool,
     /// Permissions of anonymous callers: `deny`, `read` or `write`.
-    #[cfg_attr(test, schemars(extend("enum" = ["deny", "read", "write"])))]
-    pub anonymous: String,
+    pub anonymous: OpenEnum<AnonymousPolicy>,
     /// Whether all remote callers have full write access (`insecure = true`).
     pub insecure: bool,
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::open_enum::{OpenEnum, api_enum};
 use super::{ObstacleBody, ResourceChangeBody};
 
 /// `GET /v1/attention`
@@ -19,9 +20,11 @@ pub struct AttentionBody {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Problem"))]
 pub struct ProblemBody {
     /// A stable name, such as `behind`. See docs/monitoring.md for the list, which later versions may extend.
-    pub kind: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub kind: OpenEnum<AttentionKind>,
     /// `critical` if work is blocked or data is at risk, otherwise `warning`.
-    pub severity: Severity,
+    #[cfg_attr(test, schemars(with = "Severity"))]
+    pub severity: OpenEnum<Severity>,
     /// The affected object.
     pub subject: Subject,
     /// A human-readable description. Includes the subject's name, unless the subject is a task.
@@ -48,17 +51,68 @@ pub struct ProblemBody {
     pub group: usize,
 }
 
+api_enum! {
+    /// The kinds of problem that need attention. They include those that degrade the cluster's health.
+    pub enum AttentionKind {
+        Alarm = "alarm",
+        Behind = "behind",
+        CannotReplicate = "cannot-replicate",
+        CannotWork = "cannot-work",
+        Certificate = "certificate",
+        CopiesDiffer = "copies-differ",
+        DeadVoters = "dead-voters",
+        Definition = "definition",
+        Down = "down",
+        Drift = "drift",
+        DriftUnknown = "drift-unknown",
+        Failed = "failed",
+        FilesDiffer = "files-differ",
+        Held = "held",
+        KeyConflict = "key-conflict",
+        KilledListener = "killed-listener",
+        Marked = "marked",
+        MissingVote = "missing-vote",
+        ModuleNotStored = "module-not-stored",
+        NoLeader = "no-leader",
+        NotApplied = "not-applied",
+        NotPrepared = "not-prepared",
+        NotReady = "not-ready",
+        NotifyMissing = "notify-missing",
+        Obstacle = "obstacle",
+        Registration = "registration",
+        RolledBack = "rolled-back",
+        Slow = "slow",
+        SlowDisk = "slow-disk",
+        SourceFailing = "source-failing",
+        SourceWaiting = "source-waiting",
+        SourceWarning = "source-warning",
+        StaleSource = "stale-source",
+        StateNotSaved = "state-not-saved",
+        StateSearchDenied = "state-search-denied",
+        States = "states",
+        Stopped = "stopped",
+        Tasks = "tasks",
+        TerraformTooOld = "terraform-too-old",
+        TimeZones = "time-zones",
+        TooOld = "too-old",
+        UnimportedState = "unimported-state",
+        UnreachableTarget = "unreachable-target",
+        UnusedState = "unused-state",
+        Witness = "witness",
+    }
+}
+
 /// How urgent a problem is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline, rename_all = "lowercase"))]
 pub enum Severity {
     /// Work is blocked, or data is at risk.
     Critical,
     /// An operator should investigate or make a decision.
-    #[default]
     Warning,
 }
+
+api_enum!(Severity: Critical = "critical", Warning = "warning");
 
 /// The object that a problem affects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,13 +157,13 @@ impl Subject {
 }
 
 impl ProblemBody {
-    pub(crate) fn warning(kind: &str, subject: Subject, text: impl Into<String>) -> Self {
-        Self { kind: kind.to_owned(), subject, text: text.into(), ..Self::default() }
+    pub(crate) fn warning(kind: impl Into<OpenEnum<AttentionKind>>, subject: Subject, text: impl Into<String>) -> Self {
+        Self { kind: kind.into(), severity: Severity::Warning.into(), subject, text: text.into(), ..Self::default() }
     }
 
     /// Creates a critical problem.
-    pub fn critical(kind: &str, subject: Subject, text: impl Into<String>) -> Self {
-        Self { severity: Severity::Critical, ..Self::warning(kind, subject, text) }
+    pub fn critical(kind: AttentionKind, subject: Subject, text: impl Into<String>) -> Self {
+        Self { severity: Severity::Critical.into(), ..Self::warning(kind, subject, text) }
     }
 
     /// Adds the command that fixes the problem.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::TaskObject;
+use super::{OpenEnum, RevisionStatus, TaskObject};
 
 /// `POST /v1/tasks/{name}/deploy`. If `task` is omitted, the task is deployed from the leader's configuration files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,7 +194,8 @@ pub struct ListedRevision {
     /// 1 for the first revision of the task.
     pub number: u64,
     /// `current`, `candidate` (it is not validated yet), `rejected` or `replaced`.
-    pub status: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub status: OpenEnum<RevisionStatus>,
     /// `succeeded` (it was applied at least once), `failed`, `not-run`, or `unknown` for one of an earlier release.
     #[serde(default)]
     pub outcome: String,

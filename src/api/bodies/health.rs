@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::health::{ClusterHealth, ProblemKind};
+use quorate_core::health::{ClusterHealth, HealthStatus, ProblemKind};
 use quorate_report::health::StandbyReport;
 use serde::{Deserialize, Serialize};
+
+use super::OpenEnum;
 
 /// The verdict on the cluster's members. It names no task and contains no error output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct ClusterHealthBody {
     /// `unavailable` without a leader that has a quorum, `degraded` with any other problem, and otherwise `healthy`.
-    #[cfg_attr(test, schemars(extend("enum" = ["healthy", "degraded", "unavailable"])))]
-    pub status: String,
+    pub status: OpenEnum<HealthStatus>,
     /// How many machines, whichever they are, can fail while a quorum and an agent that can run the tasks remain.
     pub failure_tolerance: usize,
     /// The reasons for the status, most urgent first. Empty if the cluster is healthy.
@@ -24,8 +25,9 @@ pub struct ClusterHealthBody {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct HealthProblemBody {
-    /// A stable name, such as `cannot-replicate`. See docs/monitoring.md for the list, which later versions may extend.
-    pub kind: String,
+    /// A stable name, such as `cannot-replicate`. See docs/health.md for the list, which later versions may extend.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub kind: OpenEnum<ProblemKind>,
     /// The ID of the affected member. Absent for `no-leader` and `witness`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
@@ -36,19 +38,12 @@ pub struct HealthProblemBody {
 impl From<&ClusterHealth> for ClusterHealthBody {
     fn from(health: &ClusterHealth) -> Self {
         let problems = health.problems.iter().map(|problem| HealthProblemBody {
-            kind: problem.kind.as_str().to_owned(),
+            kind: problem.kind.into(),
             member: problem.member.as_ref().map(ToString::to_string),
             text: problem.text.clone(),
         });
-        let (status, failure_tolerance) = (health.status.as_str().to_owned(), health.failure_tolerance());
+        let (status, failure_tolerance) = (health.status.into(), health.failure_tolerance());
         Self { status, failure_tolerance, problems: problems.collect() }
-    }
-}
-
-impl HealthProblemBody {
-    /// Returns the kind, or `None` if it is from a later release.
-    pub(crate) fn known_kind(&self) -> Option<ProblemKind> {
-        ProblemKind::ALL.into_iter().find(|kind| kind.as_str() == self.kind)
     }
 }
 

@@ -1,6 +1,9 @@
 //! Bodies for the gossip encryption keyring.
 
+use quorate_cluster::member::MemberState;
 use serde::{Deserialize, Serialize};
+
+use super::OpenEnum;
 
 /// `GET /v1/keyring`. Contains no key material.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +47,8 @@ pub struct KeyringMember {
     /// The agent ID.
     pub id: String,
     /// `alive`, `suspect`, `down` or `left`.
-    pub state: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub state: OpenEnum<MemberState>,
     /// Whether the member is a voter.
     pub voter: bool,
     /// The keyring revision. 0 if the keys come from the member's configuration.

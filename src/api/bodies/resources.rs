@@ -1,9 +1,9 @@
 //! Bodies for the resources in plans, runs, drift checks and states.
 
-use quorate_core::task::resource_changes::{ChangeSummary, ResourceChange, ResourceChanges};
+use quorate_core::task::resource_changes::{Action, ChangeSummary, ResourceChange, ResourceChanges};
 use serde::{Deserialize, Serialize};
 
-use super::PlanSummary;
+use super::{OpenEnum, PlanSummary};
 
 /// One action on one resource. A resource that is moved and updated has two.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,8 +13,7 @@ pub struct ResourceChangeBody {
     pub address: String,
     /// `create`, `update`, `replace`, `delete`, `move`, `import` or `forget`. In a drift, `changed` and `gone` say what
     /// happened outside of Terraform, and the others what a run would do.
-    #[cfg_attr(test, schemars(extend("enum" = ["create", "update", "replace", "delete", "move", "import", "forget", "changed", "gone"])))]
-    pub action: String,
+    pub action: OpenEnum<Action>,
     /// The address before a move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_address: Option<String>,
@@ -23,7 +22,7 @@ pub struct ResourceChangeBody {
 impl From<&ResourceChange> for ResourceChangeBody {
     fn from(change: &ResourceChange) -> Self {
         let ResourceChange { action, address, previous_address } = change.clone();
-        Self { address, action: action.as_str().to_owned(), previous_address }
+        Self { address, action: action.into(), previous_address }
     }
 }
 

@@ -1,8 +1,18 @@
 //! Bodies for runs and their logs.
 
+use quorate_core::task::report::RunResult;
+use quorate_core::task::{ChangeAction, ChangedKind};
 use serde::{Deserialize, Serialize};
 
-use super::{PlanBody, RunChangesBody};
+use super::{OpenEnum, PlanBody, RunChangesBody, RunState};
+
+/// Replaces the output of a run for callers who may not read it.
+pub const REDACTED_OUTPUT: &str = "(run output requires the operate role)";
+
+/// Whether an error is [`REDACTED_OUTPUT`], or the placeholder that older agents send instead.
+pub fn is_redacted_output(error: &str) -> bool {
+    [REDACTED_OUTPUT, "(the output of runs requires the role operate)"].contains(&error)
+}
 
 /// `GET /v1/runs`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,11 +54,9 @@ pub struct RunBody {
     /// The task name.
     pub task: String,
     /// `running` or `ended`.
-    #[cfg_attr(test, schemars(extend("enum" = ["running", "ended"])))]
-    pub state: String,
+    pub state: OpenEnum<RunState>,
     /// `success`, `failure`, `cancelled`, `timed-out`, `planned` or `interrupted`. Null while running.
-    #[cfg_attr(test, schemars(extend("enum" = ["success", "failure", "cancelled", "timed-out", "planned", "interrupted", null])))]
-    pub outcome: Option<String>,
+    pub outcome: Option<OpenEnum<RunResult>>,
     /// When it started, RFC 3339. Null if not known.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub start_time: Option<String>,
@@ -109,12 +117,17 @@ pub struct RunBody {
 }
 
 impl RunBody {
+    /// Whether the run has finished with this outcome.
+    pub fn has_outcome(&self, outcome: RunResult) -> bool {
+        self.outcome == Some(outcome.into())
+    }
+
     /// A run of which only the ID and the task are known.
     pub fn new(id: &str, task: &str) -> Self {
         Self {
             id: id.to_owned(),
             task: task.to_owned(),
-            state: String::new(),
+            state: OpenEnum::default(),
             outcome: None,
             start_time: None,
             end_time: None,
@@ -159,7 +172,8 @@ pub struct RunRequested {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CauseBody {
     /// `added`, `removed` or `changed`.
-    pub change: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub change: OpenEnum<ChangeAction>,
     /// `service`, `catalog-service`, `key` or `member`.
     pub kind: String,
     /// The name, or the ID for an instance.
@@ -184,8 +198,7 @@ pub struct ChangedInputsBody {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct InputChanged {
     /// `service`, `catalog-service`, `key`, `member`, `variable`, `definition` or `module`.
-    #[cfg_attr(test, schemars(extend("enum" = ["service", "catalog-service", "key", "member", "variable", "definition", "module"])))]
-    pub kind: String,
+    pub kind: OpenEnum<ChangedKind>,
     /// The input name.
     pub name: String,
     /// How many were added: instances of a service, otherwise the input itself.

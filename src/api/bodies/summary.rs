@@ -2,12 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::open_enum::{OpenEnum, api_enum};
+
 /// A task's status and the reason for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StatusSummary {
     /// The status. `failing`, `blocked` and `needs-approval` need an operator's attention.
-    pub status: SummaryStatus,
+    #[cfg_attr(test, schemars(with = "SummaryStatus"))]
+    pub status: OpenEnum<SummaryStatus>,
     /// Why the task has this status, in one line. The wording may change between releases.
     pub reason: String,
     /// Why the last run, or else an attempt of the active run, failed, in one line. Absent if the task is in sync.
@@ -16,9 +19,8 @@ pub struct StatusSummary {
 }
 
 /// The possible statuses of a task, most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline, rename_all = "kebab-case"))]
 pub enum SummaryStatus {
     /// The latest run, attempt or revision failed.
     Failing,
@@ -34,27 +36,30 @@ pub enum SummaryStatus {
     InSync,
     /// The task is disabled.
     Disabled,
-    /// A status from a later release. An agent never sends this value.
-    #[serde(other)]
-    #[cfg_attr(test, schemars(skip))]
-    Unknown,
 }
 
-impl SummaryStatus {
+api_enum!(SummaryStatus:
+    Failing = "failing", Blocked = "blocked", NeedsApproval = "needs-approval", Waiting = "waiting",
+    Running = "running", InSync = "in-sync", Disabled = "disabled"
+);
+
+impl OpenEnum<SummaryStatus> {
     /// The status as displayed to users.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Failing => "failing",
-            Self::Blocked => "blocked",
-            Self::NeedsApproval => "needs approval",
-            Self::Waiting => "waiting",
-            Self::Running => "running",
-            Self::InSync => "in sync",
-            Self::Disabled => "disabled",
-            Self::Unknown => "unknown",
+    pub fn label(&self) -> &str {
+        match self.known() {
+            Some(SummaryStatus::NeedsApproval) => "needs approval",
+            Some(SummaryStatus::InSync) => "in sync",
+            _ => self.as_str(),
         }
     }
 
+    /// Whether the status is known to need attention.
+    pub fn needs_attention(&self) -> bool {
+        self.known().is_some_and(SummaryStatus::needs_attention)
+    }
+}
+
+impl SummaryStatus {
     /// Whether an operator should look at a task with this status.
     pub fn needs_attention(self) -> bool {
         matches!(self, Self::Failing | Self::Blocked | Self::NeedsApproval)

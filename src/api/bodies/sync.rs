@@ -1,14 +1,16 @@
 //! Bodies for a task's sync status and obstacles.
 
+use quorate_core::task::ObstacleKind;
 use serde::{Deserialize, Serialize};
+
+use super::{OpenEnum, SyncState};
 
 /// A task is in sync when its latest apply has succeeded and nothing that triggers it has changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SyncBody {
     /// `in-sync` or `behind`.
-    #[cfg_attr(test, schemars(extend("enum" = ["in-sync", "behind"])))]
-    pub state: String,
+    pub state: OpenEnum<SyncState>,
     /// The earliest change or scheduled time not yet covered by a successful run, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
@@ -23,12 +25,20 @@ pub struct SyncBody {
     pub overdue: bool,
 }
 
+impl SyncBody {
+    /// The state as displayed to users.
+    pub fn label(&self) -> &str {
+        if self.state == SyncState::InSync { "in sync" } else { self.state.as_str() }
+    }
+}
+
 /// Something that blocks a task from running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ObstacleBody {
     /// The stable name, such as `guard`. docs/troubleshooting.md explains each. Later versions add names.
-    pub name: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub name: OpenEnum<ObstacleKind>,
     /// A human-readable description.
     pub text: String,
     /// How the obstacle clears: `at`, `by-itself` or `by-person`.

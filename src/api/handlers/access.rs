@@ -16,9 +16,7 @@ use quorate_report::health::Dependency;
 use quorate_report::tasks_snapshot::SourceReport;
 
 use super::error::ApiError;
-
-/// Replaces the output of a run for callers who may not read it.
-pub(crate) const REDACTED_OUTPUT: &str = "(run output requires the operate role)";
+use crate::bodies::REDACTED_OUTPUT;
 
 /// Why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]

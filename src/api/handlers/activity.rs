@@ -16,8 +16,8 @@ use quorate_report::error_summary;
 use super::time::{rfc3339, rfc3339_nanos};
 use super::{approve, upgrade};
 use crate::bodies::{
-    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, ObstacleBody,
-    Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange, TaskDirectoryBody,
+    ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftSeen, HoldBody,
+    ObstacleBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange, TaskDirectoryBody,
 };
 use crate::task_status;
 
@@ -54,10 +54,10 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
     let is_command = tasks.specs.get(&task.name).is_some_and(|spec| spec.module().is_none());
     let (mut since, mut until, mut reason) = (None, None, None);
     let state = match &task.activity {
-        Activity::Idle => "idle",
+        Activity::Idle => ActivityState::Idle,
         Activity::Buffering(deadline) => {
             until = Some(rfc3339_nanos(*deadline));
-            "buffering"
+            ActivityState::Buffering
         }
         Activity::Running(started_at) => {
             since = Some(rfc3339_nanos(*started_at));
@@ -65,26 +65,26 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
             let cancel_note = cancelled_by.map(|caller| format!("{caller}: stopping within the grace period"));
             reason = cancel_note
                 .or_else(|| task.deleted.then(|| "deleted: will be removed when this run finishes".to_owned()));
-            "running"
+            ActivityState::Running
         }
         Activity::Retrying(retry_at) => {
             until = Some(rfc3339_nanos(*retry_at));
-            "retrying"
+            ActivityState::Retrying
         }
         Activity::Waiting { reason: text, until: deadline } => {
             (reason, until) = (Some(text.clone()), deadline.map(rfc3339_nanos));
-            "waiting"
+            ActivityState::Waiting
         }
     };
-    let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == "running");
+    let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == ActivityState::Running);
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
     let directory = stored_task.and_then(|task| task.record.directory.clone());
     let search_warnings = tasks.search_warnings.get(&task.name);
     ClusterTaskBody {
         name: task.name.to_string(),
-        status: task.status.as_str().to_owned(),
+        status: task.status.into(),
         enabled: task.enabled,
-        activity: ActivityBody { state: state.to_owned(), since, until, progress, why: reason },
+        activity: ActivityBody { state: state.into(), since, until, progress, why: reason },
         next_run: task.next_run.map(rfc3339_nanos),
         next_retry: task.next_retry.map(rfc3339_nanos),
         schedule: None,
@@ -121,7 +121,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
 
 pub(super) fn sync_body(behind: Option<&OutOfSync>) -> SyncBody {
     SyncBody {
-        state: if behind.is_some() { "behind" } else { "in-sync" }.to_owned(),
+        state: if behind.is_some() { SyncState::Behind } else { SyncState::InSync }.into(),
         since: behind.map(|it| rfc3339_nanos(it.since)),
         reason: behind.map(|it| obstacle_body(&it.reason)),
         needs_person: behind.is_some_and(OutOfSync::needs_attention),
@@ -136,7 +136,7 @@ pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
         ClearsWhen::OperatorAction { .. } => "by-person",
     };
     ObstacleBody {
-        name: obstacle.kind.name().to_owned(),
+        name: obstacle.kind.into(),
         text: obstacle.text.clone(),
         ends: clears_when.to_owned(),
         until: obstacle.until().map(rfc3339_nanos),
@@ -150,7 +150,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
     ActiveRunBody {
         id: event.id.to_string(),
         success: event.is_success(),
-        outcome: event.outcome().to_owned(),
+        outcome: event.result.into(),
         start_time: rfc3339_nanos(event.start_time),
         end_time: rfc3339_nanos(event.end_time),
         error: event.error.clone(),

@@ -13,7 +13,7 @@ use quorate_report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
 use super::call::{AgentContext, Call};
 use super::error::{ApiError, ApiResult, JSON, json};
 use super::schema;
-use crate::bodies::Reloaded;
+use crate::bodies::{OpenEnum, Reloaded};
 
 /// Serves the metrics, in OpenMetrics format if the client accepts it.
 pub(crate) fn metrics(context: &AgentContext<'_>, _: &Call<'_>) -> ApiResponse {
@@ -63,6 +63,8 @@ pub(super) fn to_strings(tasks: &[TaskName]) -> Vec<String> {
 }
 
 /// Converts task differences to string keys for a response body.
-pub(super) fn with_string_keys(diffs: &BTreeMap<TaskName, DefinitionDiff>) -> BTreeMap<String, DefinitionDiff> {
-    diffs.iter().map(|(task, diff)| (task.to_string(), *diff)).collect_map()
+pub(super) fn with_string_keys(
+    diffs: &BTreeMap<TaskName, DefinitionDiff>,
+) -> BTreeMap<String, OpenEnum<DefinitionDiff>> {
+    diffs.iter().map(|(task, diff)| (task.to_string(), (*diff).into())).collect_map()
 }

@@ -13,10 +13,9 @@ use quorate_agent::snapshot::current_reason;
 use quorate_cluster::autopilot::faults;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
-use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
-use quorate_core::access::Role;
+use quorate_core::access::{AnonymousPolicy, Role};
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::duration;
 use quorate_core::health::HealthStatus;
@@ -138,7 +137,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         not_ready: context.handle.health().not_ready_reason,
         access: Some(AccessBody {
             enabled: rules.is_some(),
-            anonymous: rules.map_or("write", |rules| rules.default.as_str()).to_owned(),
+            anonymous: rules.map_or(AnonymousPolicy::Write, |rules| rules.default).into(),
             insecure: context.insecure,
         }),
         state_encrypted: snapshot.encrypted_at_rest.map(|encrypts| encrypts && plain_text_alarm(snapshot).is_none()),
@@ -257,10 +256,7 @@ fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str
         leader: view.leader.as_ref().map(ToString::to_string),
         epoch: view.epoch.0,
         quorum: Quorum {
-            mode: match view.mode {
-                LeadershipMode::Quorum => "quorum".to_owned(),
-                LeadershipMode::Alive => "alive".to_owned(),
-            },
+            mode: view.mode.into(),
             voters: view.voters,
             alive: view.voters_alive,
             needed: view.quorum_size,
@@ -285,7 +281,7 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
         address: member.address.clone(),
         healthy: member.state == MemberState::Alive,
         leader: member.leader,
-        state: member.state.as_str().to_owned(),
+        state: member.state.into(),
         voter: member.voter,
         incarnation: member.incarnation,
         gossip_address: format_addr(member.gossip_addr),

@@ -14,7 +14,7 @@ use super::call::{Call, LeaderContext};
 use super::diff;
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
-use crate::bodies::{DefinitionChange, ListedRevision, TaskHistory};
+use crate::bodies::{DefinitionChange, ListedRevision, RevisionStatus, TaskHistory};
 
 /// Keys with a path, which may differ between two machines without being a change.
 const PATH_KEYS: [&str; 2] = ["module", "command"];
@@ -31,10 +31,10 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     for (index, revision) in history.iter().enumerate().rev() {
         let previous = history[..index].iter().rfind(|previous| previous.last_rejection().is_none());
         let status = match revision.number.cmp(&current) {
-            Ordering::Equal => "current",
-            _ if revision.last_rejection().is_some() => "rejected",
-            Ordering::Greater => "candidate",
-            Ordering::Less => "replaced",
+            Ordering::Equal => RevisionStatus::Current,
+            _ if revision.last_rejection().is_some() => RevisionStatus::Rejected,
+            Ordering::Greater => RevisionStatus::Candidate,
+            Ordering::Less => RevisionStatus::Replaced,
         };
         let diffs = match previous {
             Some(previous) if include_diffs => diff::diff_modules(context.handle, previous, revision).await,
@@ -42,7 +42,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
         };
         revisions.push(ListedRevision {
             number: revision.number,
-            status: status.to_owned(),
+            status: status.into(),
             outcome: task.outcome(revision.number).map_or("unknown", RevisionOutcome::as_str).to_owned(),
             by: revision.author.clone(),
             at: rfc3339(DateTime::from_timestamp(revision.created_at, 0).unwrap_or_default()),

@@ -45,7 +45,7 @@ fn keyring_body(handle: &Handle, member_keys: &[MemberKeys], request_id: &str) -
         }
         members.push(KeyringMember {
             id,
-            state: member.state.as_str().to_owned(),
+            state: member.state.into(),
             voter: member.voter,
             revision: report.map(|report| report.revision),
             keys: report.map_or_else(Vec::new, |report| report.keys.clone()),

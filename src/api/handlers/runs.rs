@@ -8,9 +8,9 @@ use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::access::{Role, ScopedRoles};
-use quorate_core::task::report::{ActiveRun, RunEvent};
+use quorate_core::task::report::{ActiveRun, RunEvent, RunResult};
 use quorate_core::task::resource_changes::{ChangeSummary, ResourceChanges};
-use quorate_core::task::{ChangeAction, ChangedItem, InputChange, InputChanges, RunId, TaskName};
+use quorate_core::task::{ChangedItem, InputChange, InputChanges, RunId, TaskName};
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_report::error_summary;
 use quorate_run::logs::{LogError, LogReader, LogState};
@@ -20,7 +20,9 @@ use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, parse_number};
 use super::time::{rfc3339, rfc3339_nanos};
-use crate::bodies::{CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
+use crate::bodies::{
+    CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RunBody, RunState, RunText, Runs,
+};
 
 /// Maximum and default number of runs in a response.
 const LIMIT_MAX: usize = 1000;
@@ -163,7 +165,7 @@ async fn find(context: &LeaderContext<'_>, id: RunId) -> Result<Option<RunBody>,
     let body = match &stored_run.event {
         Some(event) => finished_run_body(&stored_run.task, event, context.roles),
         // The run is a drift check, or its result is being stored.
-        None => RunBody { state: "ended".to_owned(), ..RunBody::new(&id.to_string(), &stored_run.task) },
+        None => RunBody { state: RunState::Ended.into(), ..RunBody::new(&id.to_string(), &stored_run.task) },
     };
     Ok(Some(RunBody { log, ..body }))
 }
@@ -232,7 +234,7 @@ fn log_body(log: &LogState) -> LogBody {
 pub(crate) fn active_run_body(task: &str, run: &ActiveRun, context: &LeaderContext<'_>) -> RunBody {
     let cluster = context.cluster;
     RunBody {
-        state: "running".to_owned(),
+        state: RunState::Running.into(),
         start_time: Some(rfc3339_nanos(run.start_time)),
         epoch: Some(cluster.view.epoch.0),
         trigger: Some(run.trigger.as_str().to_owned()),
@@ -253,12 +255,7 @@ fn base_run_body(
     roles: &ScopedRoles,
 ) -> RunBody {
     let cause_body = |cause: &ChangedItem| CauseBody {
-        change: match cause.change {
-            ChangeAction::Added => "added",
-            ChangeAction::Removed => "removed",
-            ChangeAction::Changed => "changed",
-        }
-        .to_owned(),
+        change: cause.change.into(),
         kind: cause.kind.as_str().to_owned(),
         name: cause.name.clone(),
         address: cause.address.clone().filter(|_| roles.allows_task(Role::Operate, task)),
@@ -277,13 +274,13 @@ fn base_run_body(
 fn retain_for_request(handle: u64, runs: &mut Vec<RunBody>) {
     let fulfills_request = |run: &RunBody| run.requests.iter().any(|it| it.parse::<u64>().is_ok_and(|it| it >= handle));
     runs.retain(fulfills_request);
-    let last = runs.iter().rposition(|run| run.outcome.as_deref() != Some("interrupted"));
+    let last = runs.iter().rposition(|run| !run.has_outcome(RunResult::Interrupted));
     runs.drain(..last.unwrap_or_default());
 }
 
 fn changed_inputs_body(changes: &InputChanges) -> ChangedInputsBody {
     let to_body = |change: &InputChange| InputChanged {
-        kind: change.kind.as_str().to_owned(),
+        kind: change.kind.into(),
         name: change.name.clone(),
         added: change.added,
         removed: change.removed,
@@ -296,14 +293,13 @@ fn changed_inputs_body(changes: &InputChanges) -> ChangedInputsBody {
 pub(crate) fn finished_run_body(task: &str, event: &RunEvent, roles: &ScopedRoles) -> RunBody {
     let elapsed_ms = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
     let may_read = roles.allows_task(Role::Operate, task);
-    let error =
-        event.error.as_ref().map(|error| if may_read { error.clone() } else { access::REDACTED_OUTPUT.to_owned() });
+    let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { REDACTED_OUTPUT.to_owned() });
     let resources =
         event.resources.as_ref().map(|it| if may_read { it.clone() } else { access::without_addresses(it) });
     RunBody {
-        state: "ended".to_owned(),
+        state: RunState::Ended.into(),
         changes: resources.as_deref().map(Into::into),
-        outcome: Some(event.outcome().to_owned()),
+        outcome: Some(event.result.into()),
         start_time: Some(rfc3339_nanos(event.start_time)),
         end_time: Some(rfc3339_nanos(event.end_time)),
         behind_since: event.out_of_sync_since.map(|since| rfc3339_nanos(since.time())),

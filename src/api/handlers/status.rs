@@ -166,7 +166,7 @@ fn status_body(task: &TaskReport, include_events: bool) -> TaskStatus {
     let has_run = !task.events.is_empty();
     TaskStatus {
         task_name: task.name.to_string(),
-        status: task.status.as_str().to_owned(),
+        status: task.status.into(),
         enabled: task.enabled,
         providers: task.providers.clone(),
         services: Vec::new(),

@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat};
 use quorate_agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use quorate_agent::handle::ApiResponse;
-use quorate_core::access::{Identity, TokenRecord};
+use quorate_core::access::{AnonymousPolicy, Identity, TokenRecord};
 use quorate_core::definition::duration;
 
 use super::call::{Call, LeaderContext};
@@ -113,7 +113,7 @@ pub(crate) fn show_self(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResp
         address: call.caller.address.clone(),
         agent: call.caller.agent.clone(),
         access: authorizer.rules().is_some(),
-        anonymous: authorizer.rules().map_or("write", |rules| rules.default.as_str()).to_owned(),
+        anonymous: authorizer.rules().map_or(AnonymousPolicy::Write, |rules| rules.default).into(),
         roles: if authorizer.rules().is_some() { caller_roles.collect() } else { Vec::new() },
         token,
         request_id: call.id(),
@@ -129,7 +129,7 @@ fn token_body(accessor: &str, record: &TokenRecord) -> TokenBody {
     TokenBody {
         accessor: accessor.to_owned(),
         description: record.description.clone(),
-        role: record.role.as_str().to_owned(),
+        role: record.role.into(),
         tasks: record.tasks.clone(),
         created: format_time(record.created),
         created_by: record.created_by.clone(),

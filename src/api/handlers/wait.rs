@@ -133,7 +133,7 @@ fn relevant_obstacles(stage: WaitStage, mut obstacles: Vec<ObstacleBody>) -> Vec
         WaitStage::Done => obstacles.clear(),
         // The task only needs to run, and an unreachable source does not delay that.
         WaitStage::Applying | WaitStage::Following | WaitStage::Untriggered => {
-            obstacles.retain(|obstacle| obstacle.name != ObstacleKind::SourceFailing.name());
+            obstacles.retain(|obstacle| obstacle.name != ObstacleKind::SourceFailing);
         }
         WaitStage::Reading | WaitStage::Stale | WaitStage::NotListed | WaitStage::StillListed => {}
     }

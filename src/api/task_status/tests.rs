@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use quorate_core::definition::{Site, SourceId};
-use quorate_core::task::RunId;
 use quorate_core::task::report::{ActiveRun, RunEvent, RunResult, Status};
 use quorate_core::task::sync::OutOfSync;
+use quorate_core::task::{ObstacleKind, RunId};
 
 use super::*;
+use crate::bodies::OpenEnum;
 
 /// Obstacle names, other facts, and the expected status. A `!` marks an obstacle that only a command clears.
 const CASES: &[(&str, &str, SummaryStatus)] = &[
@@ -68,7 +69,7 @@ fn each_situation_has_one_status() {
 
 #[test]
 fn a_status_from_a_later_release_can_be_read() {
-    assert_eq!(serde_json::from_str::<SummaryStatus>("\"new\"").unwrap(), SummaryStatus::Unknown);
+    assert_eq!(serde_json::from_str::<OpenEnum<SummaryStatus>>("\"new\"").unwrap().label(), "new");
 }
 
 fn obstacle(word: &str) -> Obstacle {

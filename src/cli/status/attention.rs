@@ -2,7 +2,8 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
-use quorate_api::bodies::{ClusterTaskBody, ProblemBody, Severity, SummaryStatus};
+use quorate_api::bodies::{AttentionKind, ClusterTaskBody, ProblemBody, Severity, SummaryStatus};
+use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
 use super::super::table::WIDTH;
@@ -61,7 +62,8 @@ pub(super) fn render(
 
 /// Whether a plan is waiting for approval, which no line limit may hide.
 pub(super) fn is_approval(problem: &ProblemBody) -> bool {
-    problem.kind == "not-applied" || problem.obstacle.as_ref().is_some_and(|it| it.name == "approval")
+    problem.kind == AttentionKind::NotApplied
+        || problem.obstacle.as_ref().is_some_and(|it| it.name == ObstacleKind::Approval)
 }
 
 /// Writes one paragraph for problems that differ only in their subject.
@@ -77,39 +79,51 @@ pub(super) fn write_group(
 
 /// Returns the section and label for a problem.
 fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
-    let is_held = problem.kind == "held" || problem.obstacle.as_ref().is_some_and(|it| it.name == "held");
-    match problem.kind.as_str() {
-        _ if is_held => (Section::Tasks, "Held"),
-        "behind" => (Section::Tasks, "Behind"),
-        "obstacle" => (Section::Tasks, "Waits"),
-        "marked" => (Section::Tasks, "Marked"),
-        "alarm" => (Section::Alarms, "ALARM"),
-        "no-leader" => (Section::Leader, "Leader"),
-        "cannot-replicate" => (Section::Notes, "Peers"),
-        "dead-voters" | "missing-vote" => (Section::Notes, "Voters"),
-        "cannot-work" => (Section::Notes, "Unable"),
-        "certificate" => (Section::Notes, "TLS"),
-        "copies-differ" => (Section::Notes, "Copies"),
-        "down" => (Section::Notes, "Down"),
-        "drift" | "drift-unknown" => (Section::Notes, "Drift"),
-        "failed" => (Section::Notes, "Failed"),
-        "files-differ" => (Section::Notes, "Files"),
-        "not-prepared" => (Section::Notes, "Standby"),
-        "not-ready" => (Section::Notes, "Ready"),
-        "notify-missing" => (Section::Notes, "Notify"),
-        "registration" => (Section::Notes, "Consul"),
-        "slow-disk" => (Section::Notes, "Disk"),
-        "source-failing" | "source-waiting" | "source-warning" => (Section::Notes, "Source"),
-        "stale-source" => (Section::Notes, "Stale"),
-        "state-not-saved" => (Section::Notes, "State"),
-        "states" | "unused-state" | "unimported-state" | "state-search-denied" => (Section::Notes, "States"),
-        "stopped" => (Section::Notes, "Stopped"),
-        "tasks" => (Section::Notes, "Tasks"),
-        "time-zones" => (Section::Notes, "Time"),
-        "too-old" | "terraform-too-old" => (Section::Notes, "Too old"),
-        "unreachable-target" => (Section::Notes, "Target"),
-        "witness" => (Section::Notes, "Witness"),
-        _ => (Section::Notes, "Note"),
+    use AttentionKind as Kind;
+    let is_held = problem.obstacle.as_ref().is_some_and(|it| it.name == ObstacleKind::Held);
+    match is_held.then_some(Kind::Held).or(problem.kind.known()) {
+        Some(Kind::Held) => (Section::Tasks, "Held"),
+        Some(Kind::Behind) => (Section::Tasks, "Behind"),
+        Some(Kind::Obstacle) => (Section::Tasks, "Waits"),
+        Some(Kind::Marked) => (Section::Tasks, "Marked"),
+        Some(Kind::Alarm) => (Section::Alarms, "ALARM"),
+        Some(Kind::NoLeader) => (Section::Leader, "Leader"),
+        Some(Kind::CannotReplicate) => (Section::Notes, "Peers"),
+        Some(Kind::DeadVoters | Kind::MissingVote) => (Section::Notes, "Voters"),
+        Some(Kind::CannotWork) => (Section::Notes, "Unable"),
+        Some(Kind::Certificate) => (Section::Notes, "TLS"),
+        Some(Kind::CopiesDiffer) => (Section::Notes, "Copies"),
+        Some(Kind::Down) => (Section::Notes, "Down"),
+        Some(Kind::Drift | Kind::DriftUnknown) => (Section::Notes, "Drift"),
+        Some(Kind::Failed) => (Section::Notes, "Failed"),
+        Some(Kind::FilesDiffer) => (Section::Notes, "Files"),
+        Some(Kind::NotPrepared) => (Section::Notes, "Standby"),
+        Some(Kind::NotReady) => (Section::Notes, "Ready"),
+        Some(Kind::NotifyMissing) => (Section::Notes, "Notify"),
+        Some(Kind::Registration) => (Section::Notes, "Consul"),
+        Some(Kind::SlowDisk) => (Section::Notes, "Disk"),
+        Some(Kind::SourceFailing | Kind::SourceWaiting | Kind::SourceWarning) => (Section::Notes, "Source"),
+        Some(Kind::StaleSource) => (Section::Notes, "Stale"),
+        Some(Kind::StateNotSaved) => (Section::Notes, "State"),
+        Some(Kind::States | Kind::UnusedState | Kind::UnimportedState | Kind::StateSearchDenied) => {
+            (Section::Notes, "States")
+        }
+        Some(Kind::Stopped) => (Section::Notes, "Stopped"),
+        Some(Kind::Tasks) => (Section::Notes, "Tasks"),
+        Some(Kind::TimeZones) => (Section::Notes, "Time"),
+        Some(Kind::TooOld | Kind::TerraformTooOld) => (Section::Notes, "Too old"),
+        Some(Kind::UnreachableTarget) => (Section::Notes, "Target"),
+        Some(Kind::Witness) => (Section::Notes, "Witness"),
+        Some(
+            Kind::Definition
+            | Kind::KeyConflict
+            | Kind::KilledListener
+            | Kind::ModuleNotStored
+            | Kind::NotApplied
+            | Kind::RolledBack
+            | Kind::Slow,
+        )
+        | None => (Section::Notes, "Note"),
     }
 }
 
@@ -123,9 +137,9 @@ fn paragraph(
 ) -> Vec<String> {
     let wrap_text = |text: String, lines_max| view.wrap(&text, INDENT, lines_max);
     let name = &problem.subject.name;
-    let task = tasks.iter().find(|task| problem.kind == "behind" && task.name == *name);
+    let task = tasks.iter().find(|task| problem.kind == AttentionKind::Behind && task.name == *name);
     let mut lines = match &problem.obstacle {
-        Some(obstacle) if problem.kind == "behind" => {
+        Some(obstacle) if problem.kind == AttentionKind::Behind => {
             let since = sync::format_since(problem.since.as_deref(), now);
             let state = match task.and_then(|task| task.summary.as_ref()) {
                 Some(summary) if summary.status == SummaryStatus::NeedsApproval => "needs approval, behind".to_owned(),

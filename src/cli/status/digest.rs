@@ -4,8 +4,11 @@ pub(in crate::cli) mod steps;
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
-use quorate_api::bodies::{ActiveRunBody, ClusterTaskBody, ObstacleBody, SummaryStatus};
-use quorate_core::task::Trigger;
+use quorate_api::bodies::{
+    ActivityState, ClusterTaskBody, ObstacleBody, OpenEnum, SummaryStatus, SyncState, is_redacted_output,
+};
+use quorate_core::task::ObstacleKind;
+use quorate_core::task::report::LAST_RUN_FAILED;
 use quorate_report::error_summary;
 
 use super::{summary, sync, tasks};
@@ -20,7 +23,7 @@ const REPEATED_CAUSE_MAX: usize = 45;
 pub(in crate::cli) struct Digest<'a> {
     pub(in crate::cli) task: &'a ClusterTaskBody,
     pub(in crate::cli) now: DateTime<FixedOffset>,
-    pub(super) status: SummaryStatus,
+    pub(super) status: OpenEnum<SummaryStatus>,
     /// The cause of the failure, if the last run failed.
     pub(super) error: Option<String>,
     /// What the status and the error do not already say.
@@ -34,7 +37,9 @@ impl<'a> Digest<'a> {
     /// Includes the obstacles that explain the status or need an operator.
     pub(in crate::cli) fn new(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
         Self::with_obstacles(task, now, |obstacle| {
-            task.enabled && (obstacle.command.is_some() || obstacle.name == "source-failing") && !obstacle.chosen
+            task.enabled
+                && (obstacle.command.is_some() || obstacle.name == ObstacleKind::SourceFailing)
+                && !obstacle.chosen
                 || task.summary.as_ref().is_some_and(|summary| summary.reason == clean(&obstacle.text))
         })
     }
@@ -50,18 +55,20 @@ impl<'a> Digest<'a> {
     ) -> Self {
         let reason = sync::reason(task);
         // A hold that is not the reason has its own paragraph.
-        let others = task.obstacles.iter().filter(|it| Some(*it) != reason && it.name != "held" && include(it));
+        let others =
+            task.obstacles.iter().filter(|it| Some(*it) != reason && it.name != ObstacleKind::Held && include(it));
         let mut obstacles: Vec<_> = reason.into_iter().chain(others).collect();
-        if obstacles.iter().any(|it| it.name == "source-failing") {
-            obstacles.retain(|it| it.name != "no-inputs");
+        if obstacles.iter().any(|it| it.name == ObstacleKind::SourceFailing) {
+            obstacles.retain(|it| it.name != ObstacleKind::NoInputs);
         }
-        let status = task.summary.as_ref().map_or_else(|| status_from_older_agent(task), |summary| summary.status);
-        obstacles.retain(|it| status != SummaryStatus::Running || it.name != "paused");
+        let status =
+            task.summary.as_ref().map_or_else(|| status_from_older_agent(task), |summary| summary.status.clone());
+        obstacles.retain(|it| status != SummaryStatus::Running || it.name != ObstacleKind::Paused);
         let has_failed = task.summary.as_ref().map_or(status == SummaryStatus::Failing, |it| it.error.is_some());
         let error = failed_run_error(task).filter(|_| has_failed).map(error_summary::summarize);
         // Until its first failing run finishes, only the summary has the cause.
         let error = error.or_else(|| task.summary.as_ref()?.error.as_deref().map(clean));
-        let unexplained = obstacles.iter().filter(|it| it.name != "retry" || error.is_none());
+        let unexplained = obstacles.iter().filter(|it| it.name != ObstacleKind::Retry || error.is_none());
         let mut reasons: Vec<String> = unexplained.filter_map(|it| describe(it)).collect();
         if task.summary.is_none() && task.sync.is_none() {
             reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
@@ -85,10 +92,10 @@ impl<'a> Digest<'a> {
     }
 
     /// A key that is equal for rows that differ only in the task's name and in times.
-    pub(super) fn cause(&self) -> (SummaryStatus, Vec<String>) {
+    pub(super) fn cause(&self) -> (OpenEnum<SummaryStatus>, Vec<String>) {
         let texts = self.error.iter().chain(&self.reasons);
         let words = texts.flat_map(|text| text.split([' ', '`', '\'']));
-        (self.status, words.filter(|word| *word != self.task.name).map(str::to_owned).collect())
+        (self.status.clone(), words.filter(|word| *word != self.task.name).map(str::to_owned).collect())
     }
 
     pub(super) fn similar_names(&self) -> String {
@@ -106,7 +113,7 @@ impl<'a> Digest<'a> {
     }
 
     pub(super) fn needs_approval(&self) -> bool {
-        self.status == SummaryStatus::NeedsApproval || self.obstacles.iter().any(|it| it.name == "approval")
+        self.status == SummaryStatus::NeedsApproval || self.obstacles.iter().any(|it| it.name == ObstacleKind::Approval)
     }
 
     pub(super) fn needs_attention(&self) -> bool {
@@ -117,7 +124,7 @@ impl<'a> Digest<'a> {
 
     /// Whether the agent withheld the error from this token.
     pub(in crate::cli) fn is_output_hidden(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.ends_with("requires the operate role)"))
+        self.error.as_deref().is_some_and(is_redacted_output)
     }
 
     pub(in crate::cli) fn full_error(&self) -> Option<&'a str> {
@@ -129,24 +136,24 @@ impl<'a> Digest<'a> {
         if self.full_error().is_some() { self.detail_without_error() } else { self.detail() }
     }
 
-    pub(in crate::cli) fn label(&self) -> &'a str {
-        if self.status == SummaryStatus::Unknown && self.task.summary.is_none() {
-            &self.task.status
-        } else {
-            self.status.label()
-        }
+    pub(in crate::cli) fn label(&self) -> &str {
+        self.status.label()
     }
 
     pub(in crate::cli) fn style(&self) -> Style {
-        if self.needs_attention() && !self.status.needs_attention() { Style::Warn } else { summary::style(self.status) }
+        if self.needs_attention() && !self.status.needs_attention() {
+            Style::Warn
+        } else {
+            summary::style(&self.status)
+        }
     }
 
     /// How long the task has been running or out of sync, or else how long ago it was last applied.
     pub(in crate::cli) fn age(&self) -> Option<String> {
-        let since = match self.status {
-            SummaryStatus::Running => self.task.activity.since.as_deref(),
-            SummaryStatus::InSync => last_run(self.task).map(|run| run.end_time.as_str()),
-            SummaryStatus::Disabled => {
+        let since = match self.status.known() {
+            Some(SummaryStatus::Running) => self.task.activity.since.as_deref(),
+            Some(SummaryStatus::InSync) => self.task.last_run().map(|run| run.end_time.as_str()),
+            Some(SummaryStatus::Disabled) => {
                 self.task.changed.as_ref().filter(|it| it.what == "disabled").map(|it| it.at.as_str())
             }
             _ => sync::out_of_sync(self.task)?.since.as_deref(),
@@ -158,7 +165,7 @@ impl<'a> Digest<'a> {
     pub(super) fn detail(&self) -> String {
         let rest = self.detail_without_error();
         match &self.error {
-            Some(error) if self.is_output_hidden() => join([format!("the last run failed {error}"), rest]),
+            Some(error) if self.is_output_hidden() => join([format!("{LAST_RUN_FAILED} {error}"), rest]),
             Some(error) if self.status == SummaryStatus::Failing => join([error.clone(), rest]),
             Some(error) => join([rest, format!("last error: {error}")]),
             None => rest,
@@ -172,20 +179,25 @@ impl<'a> Digest<'a> {
     fn outlook(&self) -> Option<String> {
         let (task, is_failing) = (self.task, self.status == SummaryStatus::Failing);
         let remaining = |until: &str| Some(time::format_rough(time::parse(until, &self.now)? - self.now));
-        if task.activity.state == "running" {
+        if task.activity.state == ActivityState::Running {
             let progress = task.activity.progress.as_ref().map(tasks::format_progress).unwrap_or_default();
-            return Some(match self.status {
-                SummaryStatus::Running => progress.trim_start_matches(", ").to_owned(),
-                SummaryStatus::InSync if task.drift.as_ref().is_some_and(|it| it.repeated) => "repeating".to_owned(),
-                SummaryStatus::InSync => "checking for drift".to_owned(),
+            return Some(match self.status.known() {
+                Some(SummaryStatus::Running) => progress.trim_start_matches(", ").to_owned(),
+                Some(SummaryStatus::InSync) if task.drift.as_ref().is_some_and(|it| it.repeated) => {
+                    "repeating".to_owned()
+                }
+                Some(SummaryStatus::InSync) => "checking for drift".to_owned(),
                 _ => format!("a run is in progress{progress}"),
             });
         }
         match self.obstacles.first() {
             Some(obstacle) => {
-                let verb =
-                    if matches!(obstacle.name.as_str(), "failed" | "retry" | "parked") { "retries" } else { "resumes" };
-                let next_retry = task.next_retry.as_deref().filter(|_| obstacle.name == "failed");
+                let verb = if obstacle.name.is_any(&[ObstacleKind::Failed, ObstacleKind::Retry, ObstacleKind::Parked]) {
+                    "retries"
+                } else {
+                    "resumes"
+                };
+                let next_retry = task.next_retry.as_deref().filter(|_| obstacle.name == ObstacleKind::Failed);
                 Some(format!("{verb} in {}", remaining(obstacle.until.as_deref().or(next_retry)?)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,
@@ -202,43 +214,36 @@ fn join(parts: impl IntoIterator<Item = String>) -> String {
 
 /// Returns what an obstacle adds to the status and to the screen's pause notice.
 fn describe(obstacle: &ObstacleBody) -> Option<String> {
-    let text = match obstacle.name.as_str() {
-        "disabled" | "running" => "",
-        "paused" => "paused",
-        "retry" => "an attempt failed",
-        "failed" => obstacle
-            .text
-            .trim_start_matches("the last run failed")
-            .trim_start_matches(", and ")
-            .trim_start_matches(". "),
+    let text = match obstacle.name.known() {
+        Some(ObstacleKind::Disabled | ObstacleKind::Running) => "",
+        Some(ObstacleKind::Paused) => "paused",
+        Some(ObstacleKind::Retry) => "an attempt failed",
+        Some(ObstacleKind::Failed) => {
+            obstacle.text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
+        }
         _ => &obstacle.text,
     };
     (!text.is_empty()).then(|| clean(text))
 }
 
 fn failed_run_error(task: &ClusterTaskBody) -> Option<&str> {
-    last_run(task).filter(|run| run.outcome != "cancelled")?.error.as_deref()
+    task.failed_run()?.error.as_deref()
 }
 
-/// The latest run that affects the status.
-fn last_run(task: &ClusterTaskBody) -> Option<&ActiveRunBody> {
-    task.events
-        .iter()
-        .find(|run| run.outcome != "interrupted" && Trigger::parse(&run.trigger) != Some(Trigger::DriftCheck))
-}
-
-/// Approximates the status for an agent that sends none. Without a sync state, a task is never called in sync.
-fn status_from_older_agent(task: &ClusterTaskBody) -> SummaryStatus {
-    match &task.sync {
+/// Approximates the status for an agent that sends none. Without a sync state, an idle task has its CTS status,
+/// and is never called in sync.
+fn status_from_older_agent(task: &ClusterTaskBody) -> OpenEnum<SummaryStatus> {
+    let status = match &task.sync {
         _ if !task.enabled => SummaryStatus::Disabled,
         _ if task.holds.iter().any(|hold| hold.held) => SummaryStatus::Blocked,
         _ if task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()) => SummaryStatus::NeedsApproval,
-        _ if last_run(task).is_some_and(|run| !run.success && run.outcome != "cancelled") => SummaryStatus::Failing,
+        _ if task.failed_run().is_some() => SummaryStatus::Failing,
         Some(sync) if sync.needs_person => SummaryStatus::Blocked,
-        _ if task.activity.state == "running" => SummaryStatus::Running,
-        Some(sync) if sync.state == "behind" => SummaryStatus::Waiting,
+        _ if task.activity.state == ActivityState::Running => SummaryStatus::Running,
+        Some(sync) if sync.state != SyncState::InSync => SummaryStatus::Waiting,
         Some(_) => SummaryStatus::InSync,
-        None if task.activity.state == "idle" => SummaryStatus::Unknown,
+        None if task.activity.state == ActivityState::Idle => return OpenEnum::parse(task.status.as_str()),
         None => SummaryStatus::Waiting,
-    }
+    };
+    status.into()
 }

@@ -2,8 +2,11 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{
-    ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member, Quorum,
+    ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member, OpenEnum,
+    Quorum,
 };
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::task::report::RunResult;
 
 /// Returns a three-member cluster with one member down, and the current time.
 pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
@@ -13,7 +16,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
         address: String::new(),
         healthy: state == "alive",
         leader: number == 1,
-        state: state.to_owned(),
+        state: OpenEnum::parse(state),
         voter: true,
         incarnation: 0,
         gossip_address: format!("10.0.0.{number}:8559"),
@@ -32,7 +35,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
         ],
         leader: Some("cts-01".to_owned()),
         epoch: 7,
-        quorum: Quorum { mode: "quorum".to_owned(), voters: 3, alive: 2, needed: 2, held: true },
+        quorum: Quorum { mode: LeadershipMode::Quorum.into(), voters: 3, alive: 2, needed: 2, held: true },
         observed_by: "cts-02".to_owned(),
         index: 42,
         request_id: "r".to_owned(),
@@ -66,7 +69,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
     let run = |success: bool, end: &str, error: Option<&str>| ActiveRunBody {
         id: "8f0c".to_owned(),
         success,
-        outcome: if success { "success" } else { "failure" }.to_owned(),
+        outcome: if success { RunResult::Success } else { RunResult::Failure }.into(),
         start_time: "2026-11-23T04:00:01Z".to_owned(),
         end_time: end.to_owned(),
         error: error.map(str::to_owned),
@@ -89,10 +92,10 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         summary: None,
         obstacles: Vec::new(),
         name: name.to_owned(),
-        status: status.to_owned(),
+        status: OpenEnum::parse(status),
         enabled,
         activity: Activity {
-            state: state.to_owned(),
+            state: OpenEnum::parse(state),
             since: Some("2026-11-23T04:03:01Z".to_owned()),
             until: Some("2026-11-23T04:03:20Z".to_owned()),
             progress: None,

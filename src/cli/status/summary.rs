@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::bodies::{ClusterTaskBody, StatusSummary, SummaryStatus};
+use quorate_api::bodies::{ClusterTaskBody, OpenEnum, StatusSummary, SummaryStatus};
 
 use crate::cli::color::Style;
 use crate::cli::table::{Table, cell};
@@ -10,13 +10,13 @@ use crate::cli::table::{Table, cell};
 /// Maximum number of tasks that are listed by name after a count.
 const NAMES_MAX: usize = 3;
 
-pub(in crate::cli) fn style(status: SummaryStatus) -> Style {
-    match status {
-        SummaryStatus::Failing | SummaryStatus::Blocked => Style::Bad,
-        SummaryStatus::NeedsApproval => Style::Warn,
-        SummaryStatus::Waiting | SummaryStatus::Running => Style::Plain,
-        SummaryStatus::InSync => Style::Good,
-        SummaryStatus::Disabled | SummaryStatus::Unknown => Style::Dim,
+pub(in crate::cli) fn style(status: &OpenEnum<SummaryStatus>) -> Style {
+    match status.known() {
+        Some(SummaryStatus::Failing | SummaryStatus::Blocked) => Style::Bad,
+        Some(SummaryStatus::NeedsApproval) => Style::Warn,
+        Some(SummaryStatus::Waiting | SummaryStatus::Running) => Style::Plain,
+        Some(SummaryStatus::InSync) => Style::Good,
+        Some(SummaryStatus::Disabled) | None => Style::Dim,
     }
 }
 
@@ -29,7 +29,7 @@ pub(super) fn blocked_note(task: &ClusterTaskBody) -> Option<String> {
 
 /// Appends the `SUMMARY` column to a table with one row per task.
 pub(in crate::cli) fn add_column<'a>(table: &mut Table, summaries: impl Iterator<Item = Option<&'a StatusSummary>>) {
-    let cells = summaries.map(|summary| summary.map(|it| cell(style(it.status), it.status.label())));
+    let cells = summaries.map(|summary| summary.map(|it| cell(style(&it.status), it.status.label())));
     if let Some(cells) = cells.collect() {
         table.append_column("SUMMARY", cells);
     }
@@ -37,17 +37,17 @@ pub(in crate::cli) fn add_column<'a>(table: &mut Table, summaries: impl Iterator
 
 /// Counts tasks by status, most urgent first, such as `1 failing (lb), 12 in sync`.
 pub(super) fn counts(tasks: &[ClusterTaskBody]) -> Option<(Style, String)> {
-    let mut by_status: BTreeMap<SummaryStatus, Vec<&str>> = BTreeMap::new();
+    let mut by_status: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for task in tasks {
-        by_status.entry(task.summary.as_ref()?.status).or_default().push(&task.name);
+        by_status.entry(&task.summary.as_ref()?.status).or_default().push(&task.name);
     }
-    let counts: Vec<String> = by_status.iter().map(|(status, names)| format_count(*status, names)).collect();
-    Some((style(*by_status.keys().next()?), counts.join(", ")))
+    let counts: Vec<String> = by_status.iter().map(|(status, names)| format_count(status, names)).collect();
+    Some((style(by_status.keys().next()?), counts.join(", ")))
 }
 
-pub(super) fn format_count(status: SummaryStatus, names: &[&str]) -> String {
+pub(super) fn format_count(status: &OpenEnum<SummaryStatus>, names: &[&str]) -> String {
     let count = names.len();
-    let label = if status == SummaryStatus::NeedsApproval && count > 1 { "need approval" } else { status.label() };
+    let label = if *status == SummaryStatus::NeedsApproval && count > 1 { "need approval" } else { status.label() };
     if status.needs_attention() && count <= NAMES_MAX {
         format!("{count} {label} ({})", names.join(", "))
     } else {

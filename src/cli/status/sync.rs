@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ClusterTaskBody, ObstacleBody, SummaryStatus, SyncBody};
+use quorate_api::bodies::{ClusterTaskBody, ObstacleBody, SummaryStatus, SyncBody, SyncState};
+use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
 use super::super::table::{Cell, wrap};
@@ -12,7 +13,7 @@ use super::super::time;
 
 /// Returns the sync status if the task is known to be out of sync.
 pub(in crate::cli) fn out_of_sync(task: &ClusterTaskBody) -> Option<&SyncBody> {
-    task.sync.as_ref().filter(|sync| sync.state == "behind")
+    task.sync.as_ref().filter(|sync| sync.state == SyncState::Behind)
 }
 
 /// Returns the obstacle that keeps the task out of sync, if any.
@@ -26,9 +27,8 @@ pub(in crate::cli) fn style(sync: &SyncBody) -> Style {
 
 /// Renders the `NOW` cell: the task's activity and sync status. They share a column because scripts rely on the layout.
 pub(in crate::cli) fn with_sync_status(activity: Cell, task: &ClusterTaskBody) -> Cell {
-    match out_of_sync(task) {
-        Some(_) => activity.with_remark("behind"),
-        None if task.sync.is_some() => activity.with_remark("in sync"),
+    match &task.sync {
+        Some(sync) => activity.with_remark(sync.label()),
         None => activity,
     }
 }
@@ -37,7 +37,7 @@ pub(in crate::cli) fn with_sync_status(activity: Cell, task: &ClusterTaskBody) -
 fn is_in_sync(task: &ClusterTaskBody) -> bool {
     match &task.summary {
         Some(summary) => summary.status == SummaryStatus::InSync,
-        None => out_of_sync(task).is_none(),
+        None => task.sync.as_ref().is_some_and(|sync| sync.state == SyncState::InSync),
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn summary(tasks: &[ClusterTaskBody]) -> Option<String> {
     let behind_count = tasks.iter().filter_map(out_of_sync).count();
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for reason in tasks.iter().filter_map(reason) {
-        *reasons.entry(&reason.name).or_default() += 1;
+        *reasons.entry(reason.name.as_str()).or_default() += 1;
     }
     let reasons: Vec<String> = reasons.iter().map(|(name, count)| format!("{count} {name}")).collect();
     let behind_note =
@@ -71,7 +71,7 @@ pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now:
     let head = format!("{subject}behind{}", format_since(sync.since.as_deref(), now));
     match &sync.reason {
         // The text already says that a run is in progress, so the obstacle's name would only repeat it.
-        Some(reason) if reason.name == "running" => {
+        Some(reason) if reason.name == ObstacleKind::Running => {
             wrap(&clean(&format!("{head}: {}", reason.text)), width, usize::MAX)
         }
         Some(reason) => format_obstacle(&format!("{head} ({})", reason.name), reason, width, now),

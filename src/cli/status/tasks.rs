@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, ProblemBody, Progress};
+use quorate_api::bodies::{
+    ActiveRunBody, Activity, ActivityState, AttentionKind, ClusterTaskBody, OpenEnum, ProblemBody, Progress,
+};
 use quorate_core::task::Trigger;
+use quorate_core::task::report::{RunResult, Status};
 
 use super::super::color::Style;
 use super::super::table::{Cell, Table, WIDTH, cell, plain, yes_no};
@@ -67,7 +70,7 @@ impl Column {
 
     fn cell(self, row: &Digest<'_>) -> Cell {
         let (task, now) = (row.task, row.now);
-        let last_run = task.events.first();
+        let latest_event = task.latest_event();
         match self {
             Self::Task => plain(&task.name),
             Self::Status => cell(row.style(), row.label()),
@@ -75,9 +78,9 @@ impl Column {
             Self::Detail => plain(row.detail()),
             Self::Enabled => plain(yes_no(task.enabled)),
             Self::RunStatus => status_cell(task),
-            Self::LastRun => plain(last_run.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            Self::Took => plain(last_run.map_or_else(String::new, |run| format_run_duration(run, now))),
-            Self::Trigger => plain(last_run.map_or("", |run| &run.trigger)),
+            Self::LastRun => plain(latest_event.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
+            Self::Took => plain(latest_event.map_or_else(String::new, |run| format_run_duration(run, now))),
+            Self::Trigger => plain(latest_event.map_or("", |run| &run.trigger)),
             Self::Where => plain(task.agent.as_deref().unwrap_or("-")),
             Self::Activity => activity_cell(task, now),
             Self::PlacementAndSync if task.unplaced.is_some() => {
@@ -112,8 +115,9 @@ pub(in crate::cli) fn terminal_table(rows: &[Digest<'_>], verbose_columns: &[Col
 pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Table {
     let columns = [Column::Task, Column::RunStatus, Column::LastRun, Column::Took, Column::Trigger, Column::Activity];
     let mut table = Column::table(&columns);
-    let is_explained =
-        |task: &ClusterTaskBody| problems.iter().any(|it| it.kind == "behind" && it.subject.name == task.name);
+    let is_explained = |task: &ClusterTaskBody| {
+        problems.iter().any(|it| it.kind == AttentionKind::Behind && it.subject.name == task.name)
+    };
     let waiting_count = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
     for task in tasks {
         table.row(Column::cells(&columns, &Digest::new(task, now)));
@@ -139,26 +143,28 @@ pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now:
 
 /// Returns the reason for waiting if it is too long for a cell.
 fn long_wait_reason(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
-    let reason = (task.activity.state == "waiting" && !is_held(task)).then(|| wait_reason(&task.activity, now));
+    let reason =
+        (task.activity.state == ActivityState::Waiting && !is_held(task)).then(|| wait_reason(&task.activity, now));
     reason.filter(|text| text.chars().count() > WAIT_REASON_CHARS_MAX)
 }
 
 /// Renders the `STATUS` cell. Distinguishes plan-only and destroy runs, which the API also reports as `successful`.
 fn status_cell(task: &ClusterTaskBody) -> Cell {
-    let latest_run =
-        task.events.iter().find(|run| run.outcome != "interrupted").filter(|_| task.status == "successful");
+    let last_run = task.last_run().filter(|_| task.status == Status::Successful);
     let is_rejected = task.plan.as_ref().and_then(|plan| plan.decision.as_ref()).is_some_and(|it| !it.approved);
-    match latest_run {
-        Some(run) if run.outcome == "planned" => cell(Style::Warn, if is_rejected { "rejected" } else { "planned" }),
+    match last_run {
+        Some(run) if run.outcome == RunResult::Planned => {
+            cell(Style::Warn, if is_rejected { "rejected" } else { "planned" })
+        }
         Some(run) if Trigger::parse(&run.trigger) == Some(Trigger::Destroy) => cell(Style::Dim, "destroyed"),
         _ => cell(status_style(&task.status), &task.status),
     }
 }
 
-pub(in crate::cli) fn status_style(status: &str) -> Style {
-    match status {
-        "successful" => Style::Good,
-        "errored" | "critical" => Style::Bad,
+fn status_style(status: &OpenEnum<Status>) -> Style {
+    match status.known() {
+        Some(Status::Successful) => Style::Good,
+        Some(Status::Errored | Status::Critical) => Style::Bad,
         _ => Style::Dim,
     }
 }
@@ -207,34 +213,36 @@ fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
     let time_until =
         |text: &Option<String>| parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now));
     let activity = &task.activity;
-    match activity.state.as_str() {
-        "running" => {
+    match activity.state.known() {
+        Some(ActivityState::Running) => {
             let elapsed =
                 parse_time(&activity.since).map_or_else(|| "?".to_owned(), |at| time::format_duration(now - at));
             let remark = activity.why.as_ref().map_or_else(String::new, |reason| format!(", {reason}"));
             let progress_note = activity.progress.as_ref().map_or_else(String::new, format_progress);
             cell(Style::Warn, format!("running for {elapsed}{progress_note}{remark}"))
         }
-        "buffering" => plain(format!("buffering, runs in {}", time_until(&activity.until))),
-        "retrying" => cell(Style::Warn, format!("tries again in {}", time_until(&activity.until))),
+        Some(ActivityState::Buffering) => plain(format!("buffering, runs in {}", time_until(&activity.until))),
+        Some(ActivityState::Retrying) => cell(Style::Warn, format!("tries again in {}", time_until(&activity.until))),
         _ if is_held(task) => cell(Style::Bad, "held"),
-        "waiting" if long_wait_reason(task, now).is_some() => cell(Style::Warn, "waits"),
-        "waiting" => cell(Style::Warn, wait_reason(activity, now)),
+        Some(ActivityState::Waiting) if long_wait_reason(task, now).is_some() => cell(Style::Warn, "waits"),
+        Some(ActivityState::Waiting) => cell(Style::Warn, wait_reason(activity, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),
         _ if let Some(plan) = task.plan.as_ref().filter(|plan| plan.decision.is_none()) => {
             let text = &plan.summary.text;
             let text = if text.starts_with('+') { text.clone() } else { format!("({text})") };
             cell(Style::Warn, format!("plan {text} to approve"))
         }
-        "idle" if !task.holds.is_empty() => cell(Style::Warn, "idle, marked"),
-        "idle" if task.next_retry.is_some() => {
+        Some(ActivityState::Idle) if !task.holds.is_empty() => cell(Style::Warn, "idle, marked"),
+        Some(ActivityState::Idle) if task.next_retry.is_some() => {
             cell(Style::Warn, format!("runs again in {}", time_until(&task.next_retry)))
         }
-        "idle" if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => cell(Style::Warn, "drift"),
-        "idle" => match parse_time(&task.next_run) {
+        Some(ActivityState::Idle) if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => {
+            cell(Style::Warn, "drift")
+        }
+        Some(ActivityState::Idle) => match parse_time(&task.next_run) {
             Some(next) => plain(format!("idle, next at {}", time::format_time(next, now))),
             None => plain("idle"),
         },
-        other => plain(other),
+        None => plain(&activity.state),
     }
 }

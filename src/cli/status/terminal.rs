@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{Cluster, ClusterTasksBody, ExecutorBody, Member, ProblemBody, SummaryStatus};
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::health::HealthStatus;
 
 use super::digest::{Digest, steps};
 use super::tasks::{Column, terminal_table};
@@ -37,7 +40,7 @@ pub(super) fn render(
         screen.line("PAUSED", Style::Warn, &pause::describe(pause, now));
     }
     let mut rows: Vec<_> = tasks.iter().flat_map(|it| &it.tasks).map(|task| Digest::new(task, now)).collect();
-    rows.stable_sort_by_key(|row| (!row.needs_attention(), row.status));
+    rows.stable_sort_by_key(|row| (!row.needs_attention(), row.status.clone()));
     write_problems(&mut screen, &problems::condense(problems, cluster, tasks, &mut rows, now), now);
     if cluster.leader.is_some() {
         let reason = cluster.details.as_ref().map_or("", |details| &details.leader_why);
@@ -92,9 +95,11 @@ fn verdict(cluster: &Cluster, problems: &[ProblemBody]) -> (Style, String) {
         let reason = problems::no_leader_reason(cluster, problems);
         return (Style::Bad, format!("{name} {state} (no leader): {reason}"));
     };
-    let (style, state) = match health.as_ref().map(|health| health.status.as_str()) {
-        Some("healthy") => (Style::Good, "is healthy".to_owned()),
-        Some(status) => (if status == "degraded" { Style::Warn } else { Style::Bad }, format!("is {status}")),
+    let (style, state) = match health.as_ref().map(|health| &health.status) {
+        Some(status) if *status == HealthStatus::Healthy => (Style::Good, "is healthy".to_owned()),
+        Some(status) => {
+            (if *status == HealthStatus::Degraded { Style::Warn } else { Style::Bad }, format!("is {status}"))
+        }
         None => (Style::Plain, if quorum.held { "is running" } else { "has no quorum" }.to_owned()),
     };
     if !is_clustered(cluster) {
@@ -106,8 +111,8 @@ fn verdict(cluster: &Cluster, problems: &[ProblemBody]) -> (Style, String) {
         1 => ", survives 1 failure".to_owned(),
         _ => format!(", survives {count} failures"),
     });
-    let votes = match quorum.mode.as_str() {
-        "alive" => "a network partition may cause two leaders (leadership = \"alive\")".to_owned(),
+    let votes = match quorum.mode.known() {
+        Some(LeadershipMode::Alive) => "a network partition may cause two leaders (leadership = \"alive\")".to_owned(),
         _ => format!("{} of {} voters{tolerance}", quorum.alive, quorum.voters),
     };
     (style, format!("{name} {state}: {votes}"))
@@ -132,10 +137,11 @@ fn write_problems(screen: &mut StatusOutput, problems: &[ProblemBody], now: Date
 
 /// Returns a member's ID, with whatever sets it apart.
 fn describe_member(member: &Member, cluster: &Cluster, executors: &[ExecutorBody]) -> String {
-    let versions_differ = cluster.members.iter().any(|it| it.state == "alive" && it.version != member.version);
+    let versions_differ =
+        cluster.members.iter().any(|it| it.state == MemberState::Alive && it.version != member.version);
     let remarks = [
         (member.id == cluster.observed_by, "this agent"),
-        (member.state != "alive", member.state.as_str()),
+        (member.state != MemberState::Alive, member.state.as_str()),
         (member.is_witness(), "witness"),
         (!member.voter && cluster.members.iter().any(|it| it.voter), "no vote"),
         (executors.iter().any(|it| it.id == member.id && it.drained), "drained"),
@@ -157,7 +163,7 @@ fn write_tasks(screen: &mut StatusOutput, rows: Vec<Digest<'_>>) {
     }
     if let Some(most_urgent) = omitted.first() {
         let counts = omitted.chunk_by(|previous, next| previous.status == next.status).map(|rows| {
-            summary::format_count(rows[0].status, &rows.iter().map(|row| row.task.name.as_str()).collect::<Vec<_>>())
+            summary::format_count(&rows[0].status, &rows.iter().map(|row| row.task.name.as_str()).collect::<Vec<_>>())
         });
         let text = format!("{}: see `quorate task list`", counts.collect::<Vec<_>>().join(", "));
         screen.text.push_str(if shown.is_empty() { "" } else { "\n" });
@@ -184,6 +190,6 @@ fn select(rows: Vec<Digest<'_>>) -> (Vec<Digest<'_>>, Vec<Digest<'_>>) {
             omitted.push(row);
         }
     }
-    omitted.stable_sort_by_key(|row| row.status);
+    omitted.stable_sort_by_key(|row| row.status.clone());
     (shown, omitted)
 }

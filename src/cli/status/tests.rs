@@ -1,7 +1,10 @@
 //! Tests of the status screen.
 
 use quorate_api::attention::{AttentionInputs, problems};
-use quorate_api::bodies::{AccessBody, Quorum, SourceBody, SourceFaultBody, Subject};
+use quorate_api::bodies::{
+    AccessBody, ActivityState, AttentionKind, OpenEnum, Quorum, SourceBody, SourceFaultBody, Subject, SyncState,
+};
+use quorate_cluster::settings::LeadershipMode;
 use serde_json::json;
 
 use super::super::table::WIDTH;
@@ -104,7 +107,8 @@ fn configured_tasks_deleted_at_runtime_are_listed() {
 fn the_command_for_an_unsaved_state_can_be_copied() {
     let command = format!("quorate state push fw /w/{}/errored.tfstate", "d".repeat(200));
     let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
-    let problem = ProblemBody::critical("state-not-saved", Subject::state("fw"), said).with_command(&command);
+    let problem =
+        ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state("fw"), said).with_command(&command);
     let text = attention::render(&[problem], &[], Section::Notes, sample().1, View::PIPED);
     let expected = format!("State    {said}\n");
     assert_eq!(text, format!("{expected}         {command}\n"));
@@ -116,7 +120,7 @@ fn executor_load_is_shown_when_members_execute_runs() {
     let mut tasks = ClusterTasksBody { executors: super::samples::executors(), ..sample_tasks() };
     let why = "waits for a member that may run it (labels site=ams): none is here";
     tasks.tasks[0].unplaced = Some(why.to_owned());
-    tasks.tasks[0].activity.state = "waiting".to_owned();
+    tasks.tasks[0].activity.state = ActivityState::Waiting.into();
     tasks.tasks[0].activity.why = Some(why.to_owned());
     tasks.tasks[0].activity.until = None;
     let text = render(&cluster, &Ok(tasks), now, View::PIPED);
@@ -189,7 +193,7 @@ fn a_long_wait_reason_is_printed_below_its_task() {
     let whys = ["for the next leader", "waiting for the interrupted run of cts-01 (epoch 6)"];
     for (task, why) in tasks.tasks.iter_mut().zip(whys) {
         task.events.clear();
-        task.activity.state = "waiting".to_owned();
+        task.activity.state = ActivityState::Waiting.into();
         task.activity.why = Some(why.to_owned());
         task.activity.until = None;
     }
@@ -221,7 +225,7 @@ fn single_agent_mode_and_alive_leadership_mode_are_shown() {
     if let Some(details) = &mut cluster.details {
         details.high_availability = false;
     }
-    cluster.quorum.mode = "alive".to_owned();
+    cluster.quorum.mode = LeadershipMode::Alive.into();
     let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
     assert!(text.starts_with("Cluster  none: cts-02 is a single agent\n"), "{text}");
     assert!(text.contains("Quorum   not needed (leadership = \"alive\"): a network partition"), "{text}");
@@ -236,7 +240,7 @@ fn the_output_fits_with_names_of_any_length() {
     cluster.members[0].api_address = "[2001:db8:1111:2222:3333:4444:5555:6666]:65535".to_owned();
     for task in &mut tasks.tasks {
         task.name = "y".repeat(64);
-        task.activity.state = "waiting".to_owned();
+        task.activity.state = ActivityState::Waiting.into();
         task.activity.why = Some("z".repeat(300));
         for run in &mut task.events {
             run.error = run.error.as_ref().map(|_| "e".repeat(5000));
@@ -250,7 +254,7 @@ fn the_output_fits_with_names_of_any_length() {
 fn access_control_is_shown_when_it_is_on() {
     let (mut cluster, now) = sample();
     let mut line = |enabled: bool, anonymous: &str| {
-        let access = AccessBody { enabled, anonymous: anonymous.to_owned(), insecure: false };
+        let access = AccessBody { enabled, anonymous: OpenEnum::parse(anonymous), insecure: false };
         cluster.details.as_mut().unwrap().access = Some(access);
         let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
         text.lines().find_map(|line| line.strip_prefix("Access   ").map(str::to_owned))
@@ -331,7 +335,7 @@ fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
 fn a_disabled_task_is_not_counted_as_in_sync() {
     let (cluster, now) = sample();
     let mut task = behind("lb", &Value::Null);
-    "in-sync".clone_into(&mut task.sync.as_mut().unwrap().state);
+    task.sync.as_mut().unwrap().state = SyncState::InSync.into();
     task.summary = serde_json::from_value(json!({"status": "disabled", "reason": "disabled"})).unwrap();
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
     assert!(text.contains("1 disabled") && text.contains("0 of 1 in sync"), "{text}");

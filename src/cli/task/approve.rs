@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_api::bodies::{PlanBody, PlanText};
 use quorate_api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
+use quorate_core::task::report::RunResult;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -83,7 +84,7 @@ pub(super) fn approve(ApproveArgs { decide: args, wait }: &ApproveArgs) -> Resul
     let run = follow(&client, name, &requested_run, true)?;
     logs::require_success(&run)
         .map_err(|reason| Failure::new(format!("the plan for '{display_name}' was approved, but {reason}")))?;
-    if run.outcome.as_deref() == Some("planned") {
+    if run.has_outcome(RunResult::Planned) {
         return Err(Failure::new(format!(
             "the approved plan for '{display_name}' was out of date, so nothing was applied\nA new plan needs \
              approval: quorate task approve {display_name}"

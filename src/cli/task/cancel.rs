@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody};
 use quorate_api::endpoints::{CANCEL_TASK, GET_CLUSTER_TASKS};
 use quorate_base::clock;
+use quorate_core::task::report::RunResult;
 use serde::Deserialize;
 
 use super::super::address::Address;
@@ -88,12 +89,13 @@ fn fetch_outcome(client: &Client, name: &str, run_id: &str) -> Result<Option<Str
 
 fn describe_outcome(task: &ClusterTaskBody, run_id: &str) -> Option<String> {
     if let Some(event) = task.events.iter().find(|event| event.id == run_id) {
-        return Some(match event.outcome.as_str() {
-            "success" => "The run had already finished successfully.".to_owned(),
-            _ => format!("The run ended: {}.", clean(event.error.as_deref().unwrap_or(&event.outcome))),
+        return Some(match event.outcome.known() {
+            Some(RunResult::Success) => "The run had already finished successfully.".to_owned(),
+            _ => format!("The run ended: {}.", clean(event.error.as_deref().unwrap_or(event.outcome.as_str()))),
         });
     }
-    let has_ended = !matches!(task.activity.state.as_str(), "running" | "retrying" | "waiting");
+    let has_ended =
+        !task.activity.state.is_any(&[ActivityState::Running, ActivityState::Retrying, ActivityState::Waiting]);
     has_ended.then(|| "The run finished.".to_owned())
 }
 
@@ -113,7 +115,7 @@ mod tests {
         assert_eq!(describe_outcome(&tasks[3], "8f0c"), None, "it runs");
         assert_eq!(describe_outcome(&tasks[2], "8f0c").as_deref(), Some("The run finished."));
         let event = &mut tasks[1].events[0];
-        (event.outcome, event.error) = ("cancelled".to_owned(), Some("cancelled by a".to_owned()));
+        (event.outcome, event.error) = (RunResult::Cancelled.into(), Some("cancelled by a".to_owned()));
         assert_eq!(describe_outcome(&tasks[1], "8f0c").as_deref(), Some("The run ended: cancelled by a."));
         assert_eq!(parse_grace("1m30s"), Duration::from_secs(90));
     }

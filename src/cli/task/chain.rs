@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::ChainLink;
+use quorate_api::bodies::{ChainLink, SyncState};
 
 use crate::cli::color::Style;
 use crate::cli::status::{summary, sync};
@@ -26,10 +26,10 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, now: DateTime<FixedO
         let links = [("after", &link.after), ("outputs of", &link.outputs_of)];
         let links = links.iter().filter(|(_, names)| !names.is_empty());
         let links: Vec<String> = links.map(|(how, names)| format!("{how} {}", names.join(", "))).collect();
-        let (is_behind, style) = (link.sync.state == "behind", sync::style(&link.sync));
+        let (is_behind, style) = (link.sync.state != SyncState::InSync, sync::style(&link.sync));
         let state = match &link.summary {
-            Some(summary) if view.is_terminal => cell(summary::style(summary.status), summary.status.label()),
-            _ if is_behind => cell(style, "behind"),
+            Some(summary) if view.is_terminal => cell(summary::style(&summary.status), summary.status.label()),
+            _ if is_behind => cell(style, link.sync.label()),
             _ => cell(Style::Good, "in sync"),
         };
         table.row(vec![plain("-> ".repeat(depth) + &link.name), state, plain(links.join("; "))]);

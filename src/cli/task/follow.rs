@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::Endpoint;
-use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, Runs};
+use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, OpenEnum, RunBody, Runs};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Trigger};
 use serde_json::Value;
 
@@ -62,7 +63,7 @@ pub(super) fn is_regular(run: &RunBody) -> bool {
 
 /// Whether a run has a final outcome. An interrupted run does not, because it is retried.
 pub(super) fn is_finished(run: &RunBody) -> bool {
-    run.outcome.as_deref().is_some_and(|outcome| outcome != "interrupted")
+    run.outcome.is_some() && !run.has_outcome(RunResult::Interrupted)
 }
 
 /// Waits for the run that serves the request.
@@ -92,7 +93,7 @@ pub(super) fn follow(
             Err(error) => return Err(to_failure(format!("its result is unknown\n{error}"))),
         };
         let Some(task) = task else { return Err(to_failure("the task no longer exists".to_owned())) };
-        let matching_run = requested_run.find_run(&runs, task.activity.state == "idle");
+        let matching_run = requested_run.find_run(&runs, task.activity.state == ActivityState::Idle);
         let finished_run = matching_run.filter(|run| is_finished(run));
         if let Some(run) =
             matching_run.filter(|run| print_logs && run.log.is_some() && printed_logs.insert(run.id.clone()))
@@ -103,14 +104,16 @@ pub(super) fn follow(
             }
         }
         deadline = clock::now().mono + OUTAGE_MAX;
-        idle_polls = if task.activity.state == "idle" { idle_polls + 1 } else { 0 };
-        match (finished_run, task.activity.state.as_str()) {
+        idle_polls = if task.activity.state == ActivityState::Idle { idle_polls + 1 } else { 0 };
+        match (finished_run, task.activity.state.known()) {
             (Some(run), _) => return Ok(run.clone()),
-            (None, "idle") if !task.enabled => return Err(to_failure("the task was disabled".to_owned())),
-            (None, "idle") if idle_polls > IDLE_POLLS_MAX => {
+            (None, Some(ActivityState::Idle)) if !task.enabled => {
+                return Err(to_failure("the task was disabled".to_owned()));
+            }
+            (None, Some(ActivityState::Idle)) if idle_polls > IDLE_POLLS_MAX => {
                 return Err(to_failure("no run matches the request: see 'task show'".to_owned()));
             }
-            (None, "waiting") if last_wait_reason != task.activity.why => {
+            (None, Some(ActivityState::Waiting)) if last_wait_reason != task.activity.why => {
                 last_wait_reason = task.activity.why;
                 print_stderr(&format!(
                     "==> Task '{}' is pending: {}",
@@ -129,7 +132,7 @@ pub(super) fn follow(
 pub(super) fn check_not_rejected(client: &Client, name: &str, attempted_run: &RunBody) -> Result<(), Failure> {
     loop {
         let Some(task) = fetch_task(client, name)? else { return Ok(()) };
-        let Some(rejection) = task.obstacles.iter().find(|it| it.name == ObstacleKind::RevisionRejected.name()) else {
+        let Some(rejection) = task.obstacles.iter().find(|it| it.name == ObstacleKind::RevisionRejected) else {
             return Ok(());
         };
         let runs = fetch_runs(client, name, None)?.runs;
@@ -140,8 +143,11 @@ pub(super) fn check_not_rejected(client: &Client, name: &str, attempted_run: &Ru
             runs.iter().take_while(|run| run.id != attempted_run.id).filter(|run| is_finished(run)).last()
         };
         let is_stuck = task.obstacles.iter().any(|it| it != rejection && (it.chosen || it.command.is_some()));
-        if serving_run.is_some() || task.activity.state == "idle" || task.activity.state == "waiting" && is_stuck {
-            let result = serving_run.and_then(|run| run.outcome.as_deref()).unwrap_or("it has not run");
+        if serving_run.is_some()
+            || task.activity.state == ActivityState::Idle
+            || task.activity.state == ActivityState::Waiting && is_stuck
+        {
+            let result = serving_run.and_then(|run| run.outcome.as_ref()).map_or("it has not run", OpenEnum::as_str);
             return Err(Failure::new(format!(
                 "the latest revision of '{}' was rejected and not applied\n{}\nThe run with the earlier \
                  revision: {result}",
@@ -199,7 +205,7 @@ mod tests {
 
     fn run(id: &str, outcome: Option<&str>, is_requested: bool) -> RunBody {
         let asked_by = is_requested.then(|| "a token".to_owned());
-        RunBody { outcome: outcome.map(str::to_owned), asked_by, ..RunBody::new(id, "web") }
+        RunBody { outcome: outcome.map(OpenEnum::parse), asked_by, ..RunBody::new(id, "web") }
     }
 
     #[test]

@@ -46,8 +46,14 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
         (Table::new(&["REVISION", "STATUS", "OUTCOME", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
     for revision in client.deserialize::<TaskHistory>(&value)?.revisions {
         let created_at = time::parse(&revision.at, &now).map_or(revision.at, |at| time::format_time(at, now));
-        let row =
-            [revision.number.to_string(), revision.status, revision.outcome, created_at, revision.cause, revision.by];
+        let row = [
+            revision.number.to_string(),
+            revision.status.to_string(),
+            revision.outcome,
+            created_at,
+            revision.cause,
+            revision.by,
+        ];
         table.row(row.map(plain).into());
         let commit = revision.commit.map(|commit| format!("commit {commit}"));
         for line in revision.message.map(|message| format!("message: {message}")).into_iter().chain(commit) {

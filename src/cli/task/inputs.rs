@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
 use quorate_api::endpoints::{GET_INPUTS, GET_RUNS};
 use quorate_cluster::collections::Collect as _;
+use quorate_core::task::{ChangeAction, ChangedKind};
 use serde_json::Value;
 
 use crate::cli::client::Client;
@@ -34,9 +35,9 @@ pub(super) fn fetch_run_causes(client: &Client, name: &str) -> BTreeMap<String, 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
 fn format_causes(run: &RunBody) -> Vec<String> {
     let cause_lines = run.causes.iter().map(|cause| {
-        let sign = match cause.change.as_str() {
-            "added" => '+',
-            "removed" => '-',
+        let sign = match cause.change.known() {
+            Some(ChangeAction::Added) => '+',
+            Some(ChangeAction::Removed) => '-',
             _ => '~',
         };
         format!("{sign} {} {}", cause.name, cause.address.as_deref().unwrap_or_default())
@@ -50,8 +51,8 @@ fn format_causes(run: &RunBody) -> Vec<String> {
 /// The changed inputs as text, such as `service web +1 ~0 -2, key a/b changed`.
 fn format_changed_inputs(changes: &ChangedInputsBody) -> String {
     let names = changes.inputs.iter().map(|it| {
-        let change = match it.kind.as_str() {
-            "service" => format!("+{} ~{} -{}", it.added, it.changed, it.removed),
+        let change = match it.kind.known() {
+            Some(ChangedKind::Service) => format!("+{} ~{} -{}", it.added, it.changed, it.removed),
             _ if it.added > 0 => "new".to_owned(),
             _ if it.removed > 0 => "gone".to_owned(),
             _ => "changed".to_owned(),
@@ -112,6 +113,7 @@ fn format_value(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_api::bodies::InputChanged;
+    use quorate_api::bodies::OpenEnum;
     use serde_json::json;
 
     use super::*;
@@ -140,7 +142,7 @@ mod tests {
     #[test]
     fn changed_inputs_take_one_line() {
         let it = |kind: &str, name: &str, [added, removed, changed]: [u32; 3]| InputChanged {
-            kind: kind.to_owned(),
+            kind: OpenEnum::parse(kind),
             name: name.to_owned(),
             added,
             removed,

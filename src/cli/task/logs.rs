@@ -7,9 +7,10 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::bodies::{RunBody, RunText, Runs};
+use quorate_api::bodies::{RunBody, RunState, RunText, Runs};
 use quorate_api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
 use quorate_core::task::Trigger;
+use quorate_core::task::report::RunResult;
 use quorate_report::error_summary;
 
 use super::super::address::Address;
@@ -88,7 +89,7 @@ fn find_by_full_id(client: &Client, run_id: &str, name: &str) -> Option<RunBody>
 /// Waits for a run's result, which is available shortly after its log ends, and fails if the run failed.
 fn check_result(client: &Client, run: &RunBody) -> Result<(), Failure> {
     let trigger = run.trigger.as_deref().and_then(Trigger::parse);
-    let is_inspection = run.state == "ended" && run.outcome.is_none() || trigger == Some(Trigger::DriftCheck);
+    let is_inspection = run.state == RunState::Ended && run.outcome.is_none() || trigger == Some(Trigger::DriftCheck);
     if is_inspection {
         return Ok(());
     }
@@ -111,8 +112,8 @@ fn check_result(client: &Client, run: &RunBody) -> Result<(), Failure> {
 
 /// Fails if a finished run was unsuccessful. Includes the cause if the run failed before it produced a log.
 pub(super) fn require_success(run: &RunBody) -> Result<(), Failure> {
-    let outcome = run.outcome.as_deref().unwrap_or_default();
-    if matches!(outcome, "success" | "planned") {
+    let outcome = run.outcome.clone().unwrap_or_default();
+    if outcome.is_any(&[RunResult::Success, RunResult::Planned]) {
         return Ok(());
     }
     let cause = run.error.as_deref().map(|error| match run.log {
@@ -122,7 +123,7 @@ pub(super) fn require_success(run: &RunBody) -> Result<(), Failure> {
     Err(Failure::new(format!(
         "run {} was not successful: {}{}",
         clean(&run.id),
-        clean(outcome),
+        clean(outcome.as_str()),
         cause.unwrap_or_default()
     )))
 }
@@ -188,12 +189,13 @@ fn complete_utf8_len(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use quorate_api::bodies::LogBody;
+    use quorate_api::bodies::OpenEnum;
 
     use super::*;
 
     fn run(id: &str, has_log: bool) -> RunBody {
         let log = has_log.then_some(LogBody { bytes: 1, left_out: 0, open: false });
-        RunBody { state: "ended".to_owned(), log, ..RunBody::new(id, "web") }
+        RunBody { state: RunState::Ended.into(), log, ..RunBody::new(id, "web") }
     }
 
     #[test]
@@ -221,7 +223,8 @@ mod tests {
     #[test]
     fn only_success_and_planned_outcomes_are_treated_as_success() {
         let outcomes = ["success", "planned", "failure", "cancelled", "timed-out", "interrupted"];
-        let finished_run = |outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new("1a2b", "web") };
+        let finished_run =
+            |outcome: &str| RunBody { outcome: Some(OpenEnum::parse(outcome)), ..RunBody::new("1a2b", "web") };
         assert_eq!(
             outcomes.map(|outcome| require_success(&finished_run(outcome)).is_ok()),
             [true, true, false, false, false, false]

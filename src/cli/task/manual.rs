@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::bodies::{DestroyResult, InspectResult, TerraformResult};
+use quorate_api::bodies::{ActivityState, DestroyResult, InspectResult, TerraformResult};
 use quorate_api::endpoints::{DESTROY_TASK, INSPECT_TASK, RUN_TERRAFORM};
 use serde_json::json;
 
@@ -163,7 +163,7 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
 /// Waits briefly for an active run to finish. If it does not, the next request is rejected with the reason.
 fn wait_for_active_run(client: &Client, name: &str) {
     for _ in 0..BUSY_RETRIES.0 {
-        if fetch_task(client, name).ok().flatten().is_none_or(|task| task.activity.state != "running") {
+        if fetch_task(client, name).ok().flatten().is_none_or(|task| task.activity.state != ActivityState::Running) {
             return;
         }
         std::thread::sleep(BUSY_RETRIES.1);

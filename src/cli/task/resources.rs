@@ -1,6 +1,7 @@
 //! Lists of changed resources as text.
 
 use quorate_api::bodies::ResourceChangeBody;
+use quorate_core::task::resource_changes::Action;
 
 use super::super::color::{Style, clean};
 use super::super::view::View;
@@ -8,16 +9,16 @@ use super::super::view::View;
 /// Renders one indented line per resource, plus a count of those that are not listed.
 pub(super) fn render(resources: &[ResourceChangeBody], omitted: u64, indent: usize, view: View) -> String {
     let format_resource = |ResourceChangeBody { address, action, previous_address }: &ResourceChangeBody| {
-        let (style, sign, label) = match action.as_str() {
-            "create" => (Style::Good, "+", "create"),
-            "update" => (Style::Warn, "~", "update"),
-            "replace" => (Style::Bad, "-/+", "replace"),
-            "delete" => (Style::Bad, "-", "destroy"),
-            "move" => (Style::Plain, "->", "move"),
-            "import" => (Style::Plain, "<-", "import"),
-            "forget" => (Style::Warn, ".", "forget"),
-            "gone" => (Style::Bad, "!", "gone"),
-            other => (Style::Warn, "!", other),
+        let (style, sign, label) = match action.known() {
+            Some(Action::Create) => (Style::Good, "+", "create"),
+            Some(Action::Update) => (Style::Warn, "~", "update"),
+            Some(Action::Replace) => (Style::Bad, "-/+", "replace"),
+            Some(Action::Delete) => (Style::Bad, "-", "destroy"),
+            Some(Action::Move) => (Style::Plain, "->", "move"),
+            Some(Action::Import) => (Style::Plain, "<-", "import"),
+            Some(Action::Forget) => (Style::Warn, ".", "forget"),
+            Some(Action::Gone) => (Style::Bad, "!", "gone"),
+            Some(Action::Changed) | None => (Style::Warn, "!", action.as_str()),
         };
         let moved_from =
             previous_address.as_ref().map_or_else(String::new, |moved_from| format!(" (from {})", clean(moved_from)));

@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use clap::Args;
 use quorate_api::bodies::{RunBody, RunText};
 use quorate_api::endpoints::RUN_TASK;
+use quorate_core::task::ObstacleKind;
+use quorate_core::task::report::RunResult;
 use serde_json::{Value, json};
 
 use super::super::address::Address;
@@ -85,7 +87,7 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let mut guarded = Vec::new();
     let mut batch = Batch::select(&client, &args.names, "run", args.json, |task| {
-        if task.enabled && task.obstacles.iter().any(|it| it.name == "guard") {
+        if task.enabled && task.obstacles.iter().any(|it| it.name == ObstacleKind::Guard) {
             guarded.push(clean(&task.name));
         }
         (!task.enabled).then_some("disabled")
@@ -130,7 +132,7 @@ fn override_note(response: &Value) -> Option<String> {
 }
 
 fn is_planned(run: &RunBody) -> bool {
-    run.outcome.as_deref() == Some("planned")
+    run.has_outcome(RunResult::Planned)
 }
 
 fn as_json(run: RunBody, requested_run: &RequestedRun) -> Value {

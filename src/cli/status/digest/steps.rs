@@ -1,6 +1,7 @@
 //! The commands to run next, which close a terminal screen.
 
 use quorate_api::bodies::SummaryStatus;
+use quorate_core::task::ObstacleKind;
 
 use super::Digest;
 use crate::cli::color::{Style, clean};
@@ -59,7 +60,7 @@ fn line(purpose: &str, command: &str, view: View) -> String {
 fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
     let task = row.task.name.as_str();
     let mut steps = Vec::new();
-    let is_retrying = row.obstacles.iter().any(|it| it.name == "retry");
+    let is_retrying = row.obstacles.iter().any(|it| it.name == ObstacleKind::Retry);
     if row.error.is_some() && row.status == SummaryStatus::Failing || is_retrying {
         let purpose =
             if row.is_output_hidden() { "With an operate token, see the output of" } else { "To see the output of" };
@@ -67,12 +68,13 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
     }
     let next_retry = row.task.next_retry.as_deref().and_then(|time| time::parse(time, &row.now));
     if row.status == SummaryStatus::Failing
-        && row.obstacles.iter().all(|it| it.name == "failed" && it.command.is_none())
+        && row.obstacles.iter().all(|it| it.name == ObstacleKind::Failed && it.command.is_none())
         && next_retry.is_some_and(|time| time - row.now > LONG_BACKOFF)
     {
         steps.push(Step { purpose: "After a fix, to retry", task, command: format!("quorate task run {task}") });
     }
-    if row.needs_approval() {
+    let plan_may_change = row.obstacles.iter().any(|it| it.name == ObstacleKind::Approval && it.command.is_none());
+    if row.needs_approval() && !plan_may_change {
         steps.push(Step {
             purpose: "To review and approve the plan of",
             task,
@@ -87,9 +89,9 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
         });
     }
     for obstacle in &row.obstacles {
-        let purpose = match obstacle.name.as_str() {
-            "approval" | "paused" | "disabled" => continue,
-            "guard" => {
+        let purpose = match obstacle.name.known() {
+            Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
+            Some(ObstacleKind::Guard) => {
                 steps.push(Step {
                     purpose: "To preview the removals of",
                     task,
@@ -97,10 +99,10 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
                 });
                 "Only if they are intended, override the guard of"
             }
-            "held" => "After those checks, to release",
-            "failed" => "After a fix, to retry",
-            "revision-rejected" => "To roll back",
-            "not-run" | "cancelled" => "To run",
+            Some(ObstacleKind::Held) => "After those checks, to release",
+            Some(ObstacleKind::Failed) => "After a fix, to retry",
+            Some(ObstacleKind::RevisionRejected) => "To roll back",
+            Some(ObstacleKind::NotRun | ObstacleKind::Cancelled) => "To run",
             _ => "To unblock",
         };
         steps.extend(obstacle.command.clone().map(|command| Step { purpose, task, command }));

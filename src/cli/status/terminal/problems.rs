@@ -2,8 +2,9 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
-use quorate_api::bodies::{Cluster, ClusterTasksBody, ProblemBody, SourceFaultBody};
+use quorate_api::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, SourceFaultBody};
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::no_leader;
 
 use crate::cli::color::clean;
 use crate::cli::status::digest::Digest;
@@ -17,20 +18,22 @@ pub(super) fn condense(
     rows: &mut [Digest<'_>],
     now: DateTime<FixedOffset>,
 ) -> Vec<ProblemBody> {
-    let is_repeated = |problem: &ProblemBody| match problem.kind.as_str() {
-        "no-leader" | "down" => true,
-        "behind" | "obstacle" => tasks.is_some(),
-        "failed" => rows.iter().any(|row| row.task.name == problem.subject.name && row.error.is_some()),
+    let is_repeated = |problem: &ProblemBody| match problem.kind.known() {
+        Some(AttentionKind::NoLeader | AttentionKind::Down) => true,
+        Some(AttentionKind::Behind | AttentionKind::Obstacle) => tasks.is_some(),
+        Some(AttentionKind::Failed) => {
+            rows.iter().any(|row| row.task.name == problem.subject.name && row.error.is_some())
+        }
         // Its advice, `force-leave`, needs a leader.
-        "stopped" => cluster.leader.is_none(),
+        Some(AttentionKind::Stopped) => cluster.leader.is_none(),
         _ => false,
     };
     let mut paragraphs: Vec<ProblemBody> = problems.iter().filter(|it| !is_repeated(it)).cloned().collect();
     paragraphs.extend(absent_members(problems, cluster, now));
     // These are the likely causes of the others.
-    let order = ["alarm", "down", "stopped", "source-failing"];
-    paragraphs.stable_sort_by_key(|it| order.iter().position(|kind| *kind == it.kind).unwrap_or(order.len()));
-    for source in paragraphs.iter_mut().filter(|it| it.kind == "source-failing") {
+    let order = [AttentionKind::Alarm, AttentionKind::Down, AttentionKind::Stopped, AttentionKind::SourceFailing];
+    paragraphs.stable_sort_by_key(|it| order.iter().position(|kind| it.kind == *kind).unwrap_or(order.len()));
+    for source in paragraphs.iter_mut().filter(|it| it.kind == AttentionKind::SourceFailing) {
         let age = time::format_age(source.since.take().as_deref(), now).map(|age| format!(" (for {age})"));
         source
             .text
@@ -45,29 +48,21 @@ pub(super) fn condense(
 
 /// Explains why there is no leader, without the clauses that only list members that have their own paragraph.
 pub(super) fn no_leader_reason(cluster: &Cluster, problems: &[ProblemBody]) -> String {
-    if cluster.reason.is_empty() {
-        return "an election is in progress".to_owned();
-    }
-    let is_absent = |member: &str| {
-        let name = member.split_once(" at ").map_or(member, |(id, _)| id);
+    no_leader::explanation_without(&cluster.reason, |name| {
         let id = cluster.members.iter().find(|it| it.gossip_address == name).map_or(name, |it| &it.id);
-        problems.iter().any(|it| matches!(it.kind.as_str(), "down" | "stopped") && it.subject.name == id)
-    };
-    let is_repeated = |clause: &str| {
-        let members = clause.strip_prefix("missing: ").or_else(|| Some(clause.split_once(" no response from ")?.1));
-        members.is_some_and(|members| members.split(", ").all(is_absent))
-    };
-    let clauses = cluster.reason.trim_start_matches("no quorum: ").split("; ");
-    clauses.filter(|clause| !is_repeated(clause)).collect::<Vec<_>>().join("; ")
+        problems
+            .iter()
+            .any(|it| it.kind.is_any(&[AttentionKind::Down, AttentionKind::Stopped]) && it.subject.name == id)
+    })
 }
 
 /// Leaves a source's error in that source's paragraph only. Every agent and task that reads the source reports it too.
 fn state_once(fault: &SourceFaultBody, paragraphs: &mut [ProblemBody], rows: &mut [Digest<'_>]) {
     let error = format!(": {}", clean(&fault.error));
-    if !paragraphs.iter().any(|it| it.kind == "source-failing" && clean(&it.text).contains(&error)) {
+    if !paragraphs.iter().any(|it| it.kind == AttentionKind::SourceFailing && clean(&it.text).contains(&error)) {
         return;
     }
-    let others = paragraphs.iter_mut().filter(|it| it.kind != "source-failing").map(|it| &mut it.text);
+    let others = paragraphs.iter_mut().filter(|it| it.kind != AttentionKind::SourceFailing).map(|it| &mut it.text);
     for text in others.chain(rows.iter_mut().flat_map(|row| &mut row.reasons)) {
         *text = clean(text).replace(&error, " (see Source)");
     }
@@ -75,7 +70,9 @@ fn state_once(fault: &SourceFaultBody, paragraphs: &mut [ProblemBody], rows: &mu
 
 /// Merges the members that do not respond into one problem, with the advice that works at this moment.
 fn absent_members(problems: &[ProblemBody], cluster: &Cluster, now: DateTime<FixedOffset>) -> Option<ProblemBody> {
-    let is_absent = |it: &&ProblemBody| it.kind == "down" || it.kind == "stopped" && cluster.leader.is_none();
+    let is_absent = |it: &&ProblemBody| {
+        it.kind == AttentionKind::Down || it.kind == AttentionKind::Stopped && cluster.leader.is_none()
+    };
     let absent: Vec<&ProblemBody> = problems.iter().filter(is_absent).collect();
     let first = *absent.first()?;
     let names = absent.iter().map(|problem| {
@@ -87,7 +84,7 @@ fn absent_members(problems: &[ProblemBody], cluster: &Cluster, now: DateTime<Fix
         if absent.len() == 1 { ("it", "it is", first.subject.name.as_str()) } else { ("them", "they are", "ID") };
     let removal = if cluster.quorum.alive < cluster.quorum.needed {
         format!(". If {subject} gone for good, see docs/recovery.md")
-    } else if cluster.leader.is_some() && problems.iter().all(|it| it.kind != "dead-voters") {
+    } else if cluster.leader.is_some() && problems.iter().all(|it| it.kind != AttentionKind::DeadVoters) {
         format!(". If {subject} gone for good, run `quorate force-leave {id}`")
     } else {
         String::new()

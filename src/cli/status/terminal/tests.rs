@@ -32,6 +32,20 @@ To see the output of db: quorate task logs db
 }
 
 #[test]
+fn the_redacted_output_of_every_release_is_recognized() {
+    for (error, is_redacted) in [
+        ("(run output requires the operate role)", true),
+        ("(the output of runs requires the role operate)", true),
+        ("the device refused the change (it requires the operate role)", false),
+    ] {
+        let mut task = sample_tasks().tasks.into_iter().find(|task| task.name == "db").unwrap();
+        task.events[0].error = Some(error.to_owned());
+        let text = screen(vec![task], View::terminal(120));
+        assert_eq!(text.contains("With an operate token"), is_redacted, "{text}");
+    }
+}
+
+#[test]
 fn no_view_hides_an_approval_behind_other_problems() {
     let blocked = |it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), &format!("quorate task run t{it}")));
     let mut approval = guard("a plan is waiting", "quorate task approve fw");

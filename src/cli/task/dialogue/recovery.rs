@@ -6,11 +6,13 @@
 use std::time::Duration;
 
 use quorate_api::bodies::{
-    ChangeOutcome, ClusterTaskBody, ClusterTasksBody, ErrorCode, ListedRevision, ObstacleBody, RunBody, TaskHistory,
+    ActivityState, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, ErrorCode, ListedRevision, ObstacleBody,
+    RevisionStatus, RunBody, TaskHistory,
 };
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK_HISTORY};
 use quorate_base::clock;
 use quorate_core::task::ObstacleKind;
+use quorate_core::task::report::RunResult;
 use serde_json::json;
 
 use super::{Change, ChangeWorkflow, Report};
@@ -99,7 +101,7 @@ fn observe(
     };
     let runs = fetch_runs(client, name, None)?;
     let task = tasks.into_iter().find(|task| task.name == name);
-    let is_busy = !trials.is_empty() || task.as_ref().is_some_and(|task| task.activity.state == "running");
+    let is_busy = !trials.is_empty() || task.as_ref().is_some_and(|task| task.activity.state == ActivityState::Running);
     let is_current = stale_since.is_none() && runs.stale_since.is_none();
     Ok(is_current.then_some(Observation { task, is_busy, revisions, runs: runs.runs }))
 }
@@ -110,7 +112,7 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
     let blocked = |reason: &str| Progress::Stalled(verdict(ChangeOutcome::Waiting, reason, Some(ErrorCode::Conflict)));
     let waiting = |reason: &str| verdict(ChangeOutcome::Waiting, reason, None);
     let name = &task.name;
-    let state = task.activity.state.as_str();
+    let state = task.activity.state.known();
     let run = runs.iter().rfind(|run| {
         is_regular(run) && run.revision_number == Some(revision.number) && (is_finished(run) || run.outcome.is_none())
     });
@@ -118,16 +120,18 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
         return failed(reason);
     }
     if let Some(run) = run {
-        return match run.outcome.as_deref() {
-            Some("success") => Progress::Done(Verdict { outcome: ChangeOutcome::Applied, reason: None, error: None }),
-            Some("planned") => {
+        return match &run.outcome {
+            Some(outcome) if *outcome == RunResult::Success => {
+                Progress::Done(Verdict { outcome: ChangeOutcome::Applied, reason: None, error: None })
+            }
+            Some(outcome) if *outcome == RunResult::Planned => {
                 Progress::Done(waiting(&format!("the plan is awaiting approval: quorate task approve {name}")))
             }
-            Some(outcome) => failed(run.error.as_deref().unwrap_or(outcome)),
+            Some(outcome) => failed(run.error.as_deref().unwrap_or(outcome.as_str())),
             None => Progress::Pending,
         };
     }
-    if revision.status == "replaced" {
+    if revision.status == RevisionStatus::Replaced {
         let reason = "a later revision replaced it before it was applied";
         return Progress::Stalled(verdict(ChangeOutcome::Replaced, reason, Some(ErrorCode::Conflict)));
     }
@@ -135,15 +139,16 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
         return Progress::Stalled(waiting(&format!("the task is disabled: quorate task enable {name}")));
     }
     // Only a module has `revision`, and a scheduled command never runs for a deployment.
-    if task.schedule.is_some() && task.revision.is_none() && state == "idle" {
+    if task.schedule.is_some() && task.revision.is_none() && state == Some(ActivityState::Idle) {
         return Progress::Stalled(waiting("the task will run at its next scheduled time"));
     }
     match (state, task.obstacles.iter().find(|it| is_long_lived(it))) {
-        ("idle" | "waiting", Some(ObstacleBody { text, command: Some(command), .. })) => {
-            blocked(&format!("{text}. To continue, run: {command}"))
-        }
-        ("idle" | "waiting", Some(obstacle)) => blocked(&obstacle.text),
-        ("idle", None) => blocked(&format!("no run has applied it: quorate task show {name}")),
+        (
+            Some(ActivityState::Idle | ActivityState::Waiting),
+            Some(ObstacleBody { text, command: Some(command), .. }),
+        ) => blocked(&format!("{text}. To continue, run: {command}")),
+        (Some(ActivityState::Idle | ActivityState::Waiting), Some(obstacle)) => blocked(&obstacle.text),
+        (Some(ActivityState::Idle), None) => blocked(&format!("no run has applied it: quorate task show {name}")),
         _ => Progress::Pending,
     }
 }
@@ -151,10 +156,9 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
 /// Whether an obstacle may keep a requested run waiting for hours.
 fn is_long_lived(obstacle: &ObstacleBody) -> bool {
     use ObstacleKind::{ClusterVersion, EarlierTask, FilesWait, NoExecutor, Order, SourceFailing};
-    let is_one_of = |kinds: &[ObstacleKind]| kinds.iter().any(|kind| kind.name() == obstacle.name);
     let needs_operator = obstacle.chosen || obstacle.command.is_some();
-    needs_operator && !is_one_of(&[FilesWait, SourceFailing, Order])
-        || is_one_of(&[ClusterVersion, NoExecutor, EarlierTask])
+    needs_operator && !obstacle.name.is_any(&[FilesWait, SourceFailing, Order])
+        || obstacle.name.is_any(&[ClusterVersion, NoExecutor, EarlierTask])
 }
 
 /// Rebuilds the lost response, except for its plan and IDs.
@@ -164,7 +168,7 @@ fn rebuild_report(change: Change, revision: &ListedRevision, task: &ClusterTaskB
     let mut json = json!({"request_id": "", "task": task.name, "id": "", "outcome": outcome, "ran": ran});
     if change == Change::Upgrade {
         json["upgraded"] = true.into();
-        json["to"] = json!(task.revision.as_ref().filter(|_| revision.status == "current"));
+        json["to"] = json!(task.revision.as_ref().filter(|_| revision.status == RevisionStatus::Current));
     } else {
         json["deployed"] = true.into();
         json["to"] = revision.number.into();
