@@ -29,7 +29,9 @@ from .harness import (
 
 
 def release_binary() -> str:
-    """Builds the workspace in release mode."""
+    """Returns QUORATE, or else builds the workspace in release mode."""
+    if binary := os.environ.get("QUORATE"):
+        return str(Path(binary).resolve())
     subprocess.run(["cargo", "build", "--release", "--bins"], cwd=REPO, check=True)
     return str(Path(os.environ.get("CARGO_TARGET_DIR", REPO / "target")) / "release/quorate")
 
