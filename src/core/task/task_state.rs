@@ -566,12 +566,7 @@ impl TaskState {
     pub(super) fn is_busy(&self) -> bool {
         let is_about_to_run =
             self.pending.is_some() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived);
-        self.may_be_running() || is_about_to_run
-    }
-
-    /// Whether the task has a run of any kind, or a previous leader's run may still be in progress.
-    fn may_be_running(&self) -> bool {
-        self.run.is_some() || self.one_off.is_some() || self.previous_run_wait.is_some()
+        self.run.is_some() || self.one_off.is_some() || self.previous_run_wait.is_some() || is_about_to_run
     }
 
     /// Returns the trigger that has not caused a run yet.

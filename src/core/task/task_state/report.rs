@@ -26,7 +26,7 @@ impl TaskState {
             status: self.status(),
             events: self.history.events(),
             activity: self.activity(),
-            obstacles: self.visible_obstacles().into_iter().map(|it| self.defer_refused_command(it)).collect(),
+            obstacles: self.visible_obstacles().into_iter().map(|it| self.defer_approval(it)).collect(),
             out_of_sync: self.out_of_sync.clone(),
             source,
             providers,
@@ -138,21 +138,16 @@ impl TaskState {
         obstacles.retain(|obstacle| self.keeps_out_of_sync(obstacle.kind));
         let mut actionable = obstacles.iter().take_while(|it| it.command().is_some() || !it.kind.blocks_commands());
         let reason = actionable.find(|obstacle| self.needs_decision(obstacle)).or(obstacles.first())?;
-        Some(self.defer_refused_command(reason.clone()))
+        Some(self.defer_approval(reason.clone()))
     }
 
-    /// Removes an obstacle's command for as long as a run could cause the leader to refuse it. The obstacle itself
-    /// remains, so that the task's status does not change with each run.
-    fn defer_refused_command(&self, obstacle: Obstacle) -> Obstacle {
-        let Some(command) = obstacle.command() else { return obstacle };
-        let note = match command.strip_prefix("quorate task ").and_then(|rest| rest.split(' ').next()) {
-            Some("approve") if self.is_busy() => "An active or pending run may replace this plan".to_owned(),
-            Some("enable" | "terraform") if self.may_be_running() => {
-                format!("After the current run has finished, run `{command}`")
-            }
-            _ => return obstacle,
-        };
-        obstacle.kind.self_clearing(format!("{}. {note}", obstacle.text))
+    /// Removes the command of a pending approval while a run may replace the plan, because the leader would refuse it.
+    /// The obstacle itself remains, so that the task's status does not change with each run.
+    fn defer_approval(&self, obstacle: Obstacle) -> Obstacle {
+        if obstacle.kind != ObstacleKind::Approval || obstacle.command().is_none() || !self.is_busy() {
+            return obstacle;
+        }
+        obstacle.kind.self_clearing(format!("{}. An active or pending run may replace this plan", obstacle.text))
     }
 
     /// Whether an obstacle advises running `quorate task VERB`. That command must be accepted even during a pause or

@@ -298,7 +298,7 @@ fn a_guard_is_shown_while_paused_and_an_accepted_loss_applies_on_resume() {
 }
 
 #[test]
-fn a_command_that_needs_an_idle_task_is_suggested_only_after_the_run() {
+fn only_an_approval_has_no_command_during_a_run() {
     use crate::task::ObstacleKind::{Approval, Disabled, StateLocked};
     for (kind, command) in [
         (Approval, "quorate task approve a"),
@@ -320,7 +320,7 @@ fn a_command_that_needs_an_idle_task_is_suggested_only_after_the_run() {
             world.tasks.obstacles().set_obstacle(&"a".into(), kind.cleared_by(command, "it waits"));
         }
         world.drain();
-        check(&world, None);
+        check(&world, (kind != Approval).then_some(command));
         world.fail(&start, "no");
         check(&world, Some(command));
     }
