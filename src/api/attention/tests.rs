@@ -57,19 +57,6 @@ fn time_zones_are_compared_by_utc_offset_rather_than_name() {
 }
 
 #[test]
-fn a_canceled_drift_check_is_no_problem_and_hides_no_failure() {
-    let run = |outcome: &str, trigger: &str| {
-        json!({"id": outcome, "success": outcome == "success", "outcome": outcome, "trigger": trigger,
-               "start_time": "", "end_time": "", "epoch": 1})
-    };
-    for (outcome, expected) in [("success", vec![]), ("failure", vec!["the last run failed"])] {
-        let mut web = task("web", &[window()]);
-        web["events"] = json!([run("cancelled", "drift-check"), run(outcome, "request")]);
-        assert_eq!(list(&json!({}), &[web]).iter().map(|it| it.text.as_str()).collect::<Vec<_>>(), expected);
-    }
-}
-
-#[test]
 fn the_manual_lists_every_kind_of_problem() {
     let page = include_str!("../../../docs/monitoring.md");
     for kind in AttentionKind::VARIANTS {

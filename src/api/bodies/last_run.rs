@@ -1,6 +1,6 @@
 //! Defines a task's last run for the CLI and the list of problems.
 //!
-//! The agent applies the same rule in `TaskReport::failed_run`, and the UI in `failedRun`.
+//! The agent applies the same rule in `TaskReport::failed_run`.
 
 use quorate_core::task::Trigger;
 use quorate_core::task::report::RunResult;
@@ -18,9 +18,10 @@ impl ClusterTaskBody {
         self.last_run().filter(|run| run.result().is_failure())
     }
 
-    /// Returns the last run if it failed, timed out or was canceled, each of which can leave a change unapplied.
+    /// Returns the last run if it failed, timed out or was canceled. This one can be a drift check, because canceling a
+    /// check also stops the task until its next run. The UI's `failedRun` has the same rule.
     pub fn unsuccessful_run(&self) -> Option<&ActiveRunBody> {
-        self.last_run().filter(|run| !run.success)
+        self.events.iter().find(|run| run.result() != RunResult::Interrupted).filter(|run| !run.success)
     }
 
     /// Returns the newest history entry. Unlike the last run, it can be an interrupted run or a drift check.
@@ -65,7 +66,7 @@ mod tests {
             ("planned", true, "request", ["new", "", ""]),
             ("timed-out", false, "drift", ["new", "new", "new"]),
             ("cancelled", false, "request", ["new", "new", ""]),
-            ("cancelled", false, "drift-check", ["old", "old", "old"]),
+            ("cancelled", false, "drift-check", ["old", "new", "old"]),
             ("interrupted", false, "request", ["old", "old", "old"]),
             ("later", true, "later", ["new", "", ""]),
             ("later", false, "later", ["new", "new", "new"]),

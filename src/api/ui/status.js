@@ -64,8 +64,8 @@ export function errorSummary({ error, error_summary: summary }) {
 
 export const taskError = (task) => (task.summary ? task.summary.error : errorSummary(failedRun(task) ?? {}));
 
-/** Returns a task's last run unless it succeeded, like `unsuccessful_run`. */
+/** Returns a task's latest run if it failed. Interrupted runs are ignored because they are repeated. */
 export function failedRun(task) {
-  const latest = task.events?.find((run) => run.outcome !== "interrupted" && run.trigger !== "drift-check");
+  const latest = task.events?.find((run) => run.outcome !== "interrupted");
   return latest && !latest.success ? latest : null;
 }
