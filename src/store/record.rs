@@ -24,7 +24,7 @@ use quorate_proto::message::{Process, Proposal, Value};
 use quorate_proto::{ClusterId, Epoch, Generation, Instance, MemberId, WriteVersion};
 
 use super::error::DbError;
-use super::format::{FORMAT, FORMAT_OLDEST};
+use super::format::FORMAT_OLDEST;
 
 const CHECKSUM_LEN: usize = 16;
 const CHECKSUM_CONTEXT: &str = "quorate 2026 v1 stored record";
@@ -165,11 +165,11 @@ pub fn check_record(bytes: &[u8]) -> bool {
     let Some(separator) = bytes.iter().position(|&byte| byte == 0) else { return false };
     let Ok(key) = std::str::from_utf8(&bytes[..separator]) else { return false };
     let value = &bytes[separator + 1..];
-    let on_disk = Record::decode(key, value, FORMAT);
+    let on_disk = Record::decode(key, value, super::format::FORMAT);
     if let Ok(record) = &on_disk {
         assert_eq!(record.encode(key).ok().as_deref(), Some(value), "record does not round-trip");
     }
-    let body = Record::parse(key, value, FORMAT);
+    let body = Record::parse(key, value, super::format::FORMAT);
     if let Ok(record) = &body {
         assert_eq!(record.key(), key, "record key does not round-trip");
         assert_eq!(record.body().ok().as_deref(), Some(value), "record body does not round-trip");
