@@ -261,10 +261,9 @@ impl Membership {
             .table
             .get(id)
             .filter(|(_, member)| table::is_active(member.state) && member.identity.generation <= generation);
-        let Some(peer) = active_member.map(|(peer, _)| peer.clone()).filter(|peer| peer != self.swim.identity()) else {
-            return;
-        };
-        let down_update = foca::Member::down(peer);
+        let Some((peer, member)) = active_member.filter(|(peer, _)| *peer != self.swim.identity()) else { return };
+        // Peers ignore a verdict about an earlier incarnation (G14).
+        let down_update = foca::Member::new(peer.clone(), member.incarnation, foca::State::Down);
         self.call(|foca, effects| foca.apply_many(std::iter::once(down_update), true, effects), now.mono);
         self.call(|foca, effects| foca.gossip(effects), now.mono);
     }

@@ -139,14 +139,14 @@ impl Membership {
             }
         }
         self.outputs.extend(events.into_iter().map(Output::Event));
-        let recently_rejoined = self.settings.rules.enforces(Rule::IgnoreStaleVerdicts)
-            && self.has_recently_rejoined(&parsed.header.src, now);
         parsed.retain_records(payload, |record| {
             let peer = record.member.id();
             if peer.key() == local_peer.key() {
                 return *peer == local_peer;
             }
-            if recently_rejoined && self.declares_live_member_down(record) {
+            if self.settings.rules.enforces(Rule::IgnoreStaleVerdicts)
+                && self.is_stale_verdict(record, &parsed.header.src, now)
+            {
                 return false;
             }
             !self.uses_live_voter_id(peer) && (admitted.contains(&peer.key()) || self.is_known_member(peer))
@@ -154,7 +154,7 @@ impl Membership {
     }
 
     /// Whether the sender is considered down, or recently was. While partitioned, it declared all others down, and
-    /// those stale verdicts are still queued for gossip (G14).
+    /// those stale verdicts are still queued for gossip.
     fn has_recently_rejoined(&self, sender: &Peer, now: Duration) -> bool {
         let Some((sender, member)) = sender.identity().and_then(|it| Some((it, self.member(&it.id)?))) else {
             return false;
@@ -163,12 +163,17 @@ impl Membership {
         !table::is_active(member.state) || sender.bump > 0 && now < retransmit_deadline
     }
 
-    /// Whether a record declares a member down that this agent does not even suspect.
-    fn declares_live_member_down(&self, record: &Record) -> bool {
-        let member = record.member.id().identity().and_then(|identity| self.member(&identity.id));
-        record.member.state() == State::Down
-            && !record.is_leave()
-            && member.is_some_and(|it| it.state == MemberState::Alive)
+    /// Whether a record declares a member down that this agent does not even suspect, and the sender is out of date
+    /// (G14). A sender that cannot receive misses refutations, and foca accepts a verdict about any incarnation.
+    fn is_stale_verdict(&self, record: &Record, sender: &Peer, now: Duration) -> bool {
+        if record.member.state() != State::Down || record.is_leave() {
+            return false;
+        }
+        let subject = record.member.id();
+        subject.identity().and_then(|identity| self.table.get(&identity.id)).is_some_and(|(peer, member)| {
+            let is_refuted = peer == subject && member.incarnation > record.member.incarnation();
+            member.state == MemberState::Alive && (is_refuted || self.has_recently_rejoined(sender, now))
+        })
     }
 
     /// Whether a record is about another agent that uses a live voter's ID.

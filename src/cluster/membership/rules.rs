@@ -27,7 +27,7 @@ pub enum Rule {
     NotifySuspects,
     /// Stalled probing is restarted (G12).
     Watchdog,
-    /// A member that has just returned cannot declare a healthy member down (G14).
+    /// A member that has just returned, or missed a refutation, cannot declare a healthy member down (G14).
     IgnoreStaleVerdicts,
     /// Other members are not suspected because of time in which this agent did not run.
     Lateness,

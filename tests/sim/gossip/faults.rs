@@ -56,6 +56,35 @@ fn a_broken_link_between_two_members_causes_no_false_failures() {
     }
 }
 
+/// During an election, a false verdict about the next candidate would let a higher ID win.
+#[test]
+fn a_member_that_cannot_receive_gets_no_healthy_member_declared_down() {
+    for (count, seed) in [3, 5].into_iter().flat_map(|count| (0..50).map(move |seed| (count, seed))) {
+        let mut world = World::formed(seed, count, Link::LAN);
+        world.run_for(ms(10 * seed));
+        for other in 1..count {
+            world.net.cut(addr(other), addr(0));
+        }
+        world.run_for(secs(10));
+        assert_eq!(world.state(0, 1), Some(MemberState::Down));
+        world.net.heal();
+        world.run_until("all see all", secs(15), World::all_see_all);
+        world.false_downs.retain(|(_, observer, subject)| *observer != addr(0) && *subject != id(0));
+        assert_eq!(world.false_downs, [], "{count} members, seed {seed}");
+    }
+}
+
+#[test]
+fn the_exit_of_a_member_that_once_refuted_a_suspicion_spreads_by_gossip() {
+    let mut world = World::formed(1, 3, Link::LAN);
+    world.net.pause(addr(2), ms(950));
+    world.run_for(secs(3));
+    assert!(world.stats(2).refutations > 0);
+    world.kill(2);
+    world.act(addr(0), |membership, now| membership.handle_process_exit(&id(2), Generation(u64::MAX), now));
+    world.run_until("all know before a probe fails", ms(50), |world| world.all_see(2, MemberState::Down));
+}
+
 #[test]
 fn heavy_one_way_packet_loss_causes_no_false_failures() {
     let mut world = World::formed(1, 5, Link::LAN);
