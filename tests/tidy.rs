@@ -319,7 +319,11 @@ fn the_tests_of_the_long_tier_exist() {
 
 /// Whether a test binary has a test or module with this path. `*` stands for the whole binary.
 fn test_exists(binary: &str, pattern: &str) -> bool {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(binary);
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let dir = match binary.strip_prefix("quorate_") {
+        Some(library) => root.join("src").join(library),
+        None => root.join("tests").join(binary),
+    };
     if pattern == "*" {
         return dir.is_dir() || dir.with_extension("rs").is_file();
     }
