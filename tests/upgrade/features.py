@@ -188,7 +188,8 @@ class Trial:
         """A task is not stored or run while an agent would ignore a setting, or take its repeats for drift checks."""
         leader = self.mix()
         file = self.site.dir / "repeats.hcl"
-        deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
+        # Below version 7, every deployment is refused, whatever its settings.
+        submit = ("task", "deploy" if self.old_version >= 7 else "create", "-auto-approve", "-task-file", str(file))
         for settings, key in (
             ('command = ["true"]\n changes = true\n condition "services" { names = ["web"] }', "`changes"),
             ('command = ["true"]\n condition "services" { names = ["web"] weights = true }', "`weights"),
@@ -197,11 +198,11 @@ class Trial:
         ):
             file.write_text(f'task {{\n name = "repeats"\n {settings}\n}}\n')
             if self.old_version < 10:
-                refusal = leader.command(*deploy)
+                refusal = leader.command(*submit)
                 said = refusal.stdout + refusal.stderr
                 require(refusal.returncode != 0 and "a1" in said and key in said, f"it is refused: {refusal}")
         leader = self.finish_upgrade()
-        require(leader.command(*deploy).returncode == 0, "it is accepted")
+        require(leader.command(*submit).returncode == 0, "it is accepted")
         until("a repeat", lambda: task(leader, "repeats").get("drift"))
 
     def way_back(self) -> None:
