@@ -7,6 +7,8 @@ use std::path::Path;
 use serde_json::{Value, json};
 use test_support::{Consul, Sandbox, Site, until};
 
+use crate::providers::module;
+
 /// Drives a directory of addresses from the two lists alone. While `slow` exists, it does not finish.
 const IPAM: &str = r#"
 import json, os, pathlib, sys, time
@@ -24,7 +26,6 @@ if (site / "slow").exists():
 
 /// A file for each instance, with its weight. The provider notices a deleted file only when it refreshes.
 const BALANCER: &str = r#"
-variable "services" { type = any }
 resource "local_file" "member" {
   for_each = { for s in var.services : s.id => s.meta.weight }
   filename = "DIR/pool/${each.key}"
@@ -106,7 +107,7 @@ fn a_new_weight_is_applied_without_a_refresh_and_a_request_repairs_the_device() 
     )
     .unwrap();
     site.shape.more = format!("run_env {{ set {{ TF_CLI_CONFIG_FILE = {} }} }}\n", json!(cli_config));
-    workstation.file("module/main.tf", BALANCER.replace("DIR", site.path().to_str().unwrap()));
+    workstation.file("module/main.tf", module("local", &BALANCER.replace("DIR", site.path().to_str().unwrap())));
     let settings =
         "module = \"./module\"\n refresh = false\n condition \"services\" { names = [\"web\"] weights = true }";
     deploy(&consul, &mut site, &workstation, settings);

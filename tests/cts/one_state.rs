@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use test_support::{Agent, ApiClient, Consul, stderr, stdout, until};
 
 use crate::harness::{CtsAgent, CtsSandbox, task};
-use crate::providers::{add_packed_release, install_from, module};
+use crate::providers::{add_packed_release, install_from};
 use crate::retention::{cli, succeeds};
 use crate::state::{KEY, SERVICES, cluster};
 
@@ -223,7 +223,8 @@ fn a_dropped_provider_destroys_its_resources_from_a_new_directory() {
     let mirror = sandbox.path().join("mirror");
     install_from(&mut sandbox, &mirror, "");
     add_packed_release(&mirror, "3.1.0");
-    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    // No registry is named, because OpenTofu looks in its own for a provider that is only in the state.
+    sandbox.module("it", "variable \"services\" {}\nresource \"null_resource\" \"it\" {}\n");
     let _agent = sandbox.serve(&cluster("driver \"terraform\" {\n prepare_ahead = false\n backend \"consul\" {}\n}\n"));
     deployed(&sandbox, &watching("edge", "api"));
 

@@ -28,13 +28,17 @@ pub(crate) fn install_from(sandbox: &mut CtsSandbox, mirror: &Path, more: &str) 
 pub(crate) fn add_packed_release(mirror: &Path, version: &str) {
     let provider = Path::new("registry.terraform.io/hashicorp/null");
     fs::create_dir_all(mirror.join(provider)).unwrap();
-    let archive = mirror.join(provider).join(format!("terraform-provider-null_{version}_linux_amd64.zip"));
-    let mut archive = zip::ZipWriter::new(fs::File::create(archive).unwrap());
+    let name = format!("terraform-provider-null_{version}_linux_amd64.zip");
+    let path = mirror.join(provider).join(&name);
+    let mut archive = zip::ZipWriter::new(fs::File::create(&path).unwrap());
     let options = zip::write::SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
     archive.start_file(format!("terraform-provider-null_v{version}"), options.unix_permissions(0o755)).unwrap();
     let original = conda("terraform-provider-null").join("plugins").join(provider).join("3.3.0/linux_amd64");
     std::io::copy(&mut fs::File::open(original.join("terraform-provider-null_v3.3.0")).unwrap(), &mut archive).unwrap();
     archive.finish().unwrap();
+    let for_opentofu = mirror.join("registry.opentofu.org/hashicorp/null");
+    fs::create_dir_all(&for_opentofu).unwrap();
+    fs::copy(path, for_opentofu.join(name)).unwrap();
 }
 
 /// A refresh finds differences throughout: the node's empty values, the data source, and the order of sensitive values.
