@@ -13,7 +13,7 @@
 //! | 7 | 0.3.0, 0.4.0 |
 //! | 8 | 0.5.0, commit `d63a36bd` |
 //! | 9 | 0.5.0, commit `b70b548e` |
-//! | 10 | unreleased |
+//! | 10 | 0.5.0, commit `9324b33f`; 0.6.0 |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 

@@ -120,6 +120,34 @@ fn the_helm_chart_version_matches_the_crate_version() {
     assert!(chart.contains(&format!("\nappVersion: \"{version}\"\n")), "{chart}");
 }
 
+/// Packages, images and charts are named after the version, and `QuorateVersionsDiffer` compares it.
+#[test]
+fn the_version_is_higher_than_that_of_every_recorded_release() {
+    let numbers = |version: &str| version.split(['.', '-']).take(3).map(|it| it.parse().unwrap()).collect::<Vec<u32>>();
+    let text = text_of("tests/upgrade/releases.txt");
+    let releases: Vec<_> =
+        text.lines().filter(|it| !it.starts_with('#')).map(|it| it.split_once(' ').unwrap()).collect();
+    for (commit, version) in &releases {
+        let is_higher = numbers(env!("CARGO_PKG_VERSION")) > numbers(version);
+        assert!(is_higher, "{commit} was released as {version}: raise the version (CONTRIBUTING.md, \"Release\")");
+    }
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrade/surface")).unwrap() {
+        let name = file.unwrap().file_name().into_string().unwrap();
+        let is_listed = name.strip_suffix(".txt").is_none_or(|commit| releases.iter().any(|it| it.0 == commit));
+        assert!(is_listed, "tests/upgrade/releases.txt is missing the release of {name}");
+    }
+}
+
+#[test]
+fn the_installation_commands_use_the_current_version() {
+    let package = Regex::new(r"(?:quorate[-_:]|quorate v|image\.tag=)(\d+\.\d+\.\d+)").unwrap();
+    for page in ["docs/install.md", "docs/upgrading.md"] {
+        let text = text_of(page);
+        let versions: BTreeSet<&str> = package.captures_iter(&text).map(|it| it.get(1).unwrap().as_str()).collect();
+        assert_eq!(versions, [env!("CARGO_PKG_VERSION")].into(), "{page}");
+    }
+}
+
 /// Nomad itself checks the file in `scripts/release/package-check`, if it is installed.
 #[test]
 fn the_nomad_job_is_valid_hcl_with_the_required_agent_settings() {
