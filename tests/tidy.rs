@@ -12,7 +12,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("health", &["cluster", "ids", "revision"]),
+    ("health", &["cluster", "definition", "ids", "revision"]),
     ("definition", &["ids", "revision"]),
     ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
     ("delegation", &["cluster", "definition", "ids", "revision", "task"]), // Its clock, its lease and its timing.
@@ -58,6 +58,7 @@ const CORE: &[(&str, &[&str])] = &[
             "commit",
             "definition",
             "delegation",
+            "health",
             "hold",
             "ids",
             "journal",

@@ -16,7 +16,6 @@ mod sources;
 mod start;
 mod states_read;
 mod task_reader;
-mod verdict;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -14,14 +14,16 @@ use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
-use quorate_core::coordinator::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
-use quorate_core::health::{MemberReport, Shortfalls};
+use quorate_core::health::{
+    BlockedTasks, CheckFailures, Eligibility, EligibilityReport, MemberReport, PolledMember, Shortfalls, StandbyReport,
+    TaskScope,
+};
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
-use quorate_report::health::{Health, StandbyReport, TaskScope};
+use quorate_report::health::Health;
 use quorate_report::metrics::text::MetricsText;
 use quorate_run::revisions::LocalFilesReport;
 use quorate_source::limit::Limit;
@@ -102,18 +104,10 @@ pub struct MemberHealth {
     pub notify: Option<Vec<String>>,
 }
 
-/// What the leader learns from a member in each round.
-#[derive(Debug)]
-pub(crate) struct PolledMember {
-    /// `None` for a witness.
-    pub(crate) eligibility: Option<EligibilityReport>,
-    pub(crate) report: MemberReport,
-    pub(crate) is_ready: bool,
-}
-
-impl PolledMember {
-    fn new(member: &MemberView, health: MemberHealth, delegates_runs: bool) -> Self {
-        let MemberHealth { eligibility, blocked, failed_checks, report, fails_readiness, .. } = health;
+impl MemberHealth {
+    /// Returns what the leader needs from a member's response.
+    fn into_polled(self, role: AgentRole, delegates_runs: bool) -> PolledMember {
+        let Self { eligibility, blocked, failed_checks, report, fails_readiness, .. } = self;
         let report = report.unwrap_or_else(|| {
             let shortfalls =
                 blocked.as_ref().filter(|_| eligibility != Eligibility::Unknown).map(|blocked| Shortfalls {
@@ -122,19 +116,11 @@ impl PolledMember {
                 });
             MemberReport { shortfalls, ..MemberReport::default() }
         });
-        let failures = classify(failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str())));
-        let eligibility =
-            (member.role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures });
-        Self { eligibility, report, is_ready: !fails_readiness }
+        let failed_checks = failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str()));
+        let failures = CheckFailures::classify(failed_checks, |error| Limit::from_error(error).is_some());
+        let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures });
+        PolledMember { eligibility, report, is_ready: !fails_readiness }
     }
-}
-
-/// Classifies failed checks, given as name and error, by whether a file, connection or rate limit caused them.
-fn classify<'a>(failed_checks: impl Iterator<Item = (&'a str, &'a str)>) -> CheckFailures {
-    let (limit_failures, other_failures): (Vec<_>, Vec<_>) =
-        failed_checks.partition(|(_, error)| Limit::from_error(error).is_some());
-    let other_checks = other_failures.into_iter().map(|(check, _)| check.to_owned()).collect_set();
-    CheckFailures { hit_limit: !limit_failures.is_empty(), other_checks }
 }
 
 /// The health of all members that responded, and its age.
@@ -216,10 +202,10 @@ impl MemberHealthService {
             .results()
             .filter_map(|(dependency, error)| Some((dependency.as_str().to_owned(), error?.to_owned())));
         MemberHealth {
-            eligibility: self.local_eligibility(),
+            eligibility: findings.eligibility(health.not_ready_reason.is_some()),
             blocked: Some(findings.blocked_tasks()),
             failed_checks: failed_checks.collect_map(),
-            standby: findings.standby.as_deref().cloned(),
+            standby: findings.standby().cloned(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),
@@ -236,16 +222,8 @@ impl MemberHealthService {
         }
     }
 
-    fn local_eligibility(&self) -> Eligibility {
-        let health = self.health.borrow();
-        match health.dependency_checks.eligibility() {
-            Eligibility::Eligible | Eligibility::Unneeded if health.not_ready_reason.is_some() => Eligibility::Unknown,
-            eligibility => eligibility,
-        }
-    }
-
     pub(crate) fn delegates_runs(&self) -> bool {
-        self.health.borrow().dependency_checks.delegates_runs
+        self.health.borrow().dependency_checks.delegates_runs()
     }
 
     /// Collects the reports of this agent, the voters and the executors. Other members take turns, by `round`.
@@ -260,7 +238,7 @@ impl MemberHealthService {
         let query = async |member| Some((member, self.query_member(local_id, member, ELIGIBILITY_TIMEOUT).await?));
         let responses = join_all(polled.into_iter().map(query)).await.into_iter().flatten();
         let all = responses.chain(view.member(local_id).map(|member| (member, self.local_health())));
-        all.map(|(member, health)| (member.id.clone(), PolledMember::new(member, health, delegates_runs))).collect_map()
+        all.map(|(member, health)| (member.id.clone(), health.into_polled(member.role, delegates_runs))).collect_map()
     }
 
     /// Returns this agent's response to another agent.

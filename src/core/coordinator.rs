@@ -89,7 +89,6 @@ use self::context::Context;
 pub use self::definitions::local_process;
 use self::delegator::Delegator;
 pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-pub use self::eligibility::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
 pub use self::events::{EventReplay, TaskEvent, TaskEventKind};
 pub use self::leadership_term::{LeadershipState, SUCCESSOR_WAIT};
 pub use self::messages::{
@@ -114,6 +113,7 @@ use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::definition::{Data, PodEndpoints, Query, QueryFault, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use crate::health::EligibilityReport;
 use crate::registry::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
 use crate::revision::{ModuleSnapshot, RevisionAssignment, RevisionContent};
 use crate::rollout::RolloutBlocks;

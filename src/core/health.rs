@@ -1,18 +1,24 @@
 //! The cluster's health: will tasks keep running if a machine fails now?
 //!
-//! Each agent describes itself in a [`MemberReport`]. The leader merges the reports into the replicated
-//! [`HealthRecord`]. Every agent derives its verdict from that record and its own view with [`ClusterHealth::assess`].
-//! The API, the metrics and the notifications only display that verdict.
+//! Each agent keeps the results of its checks in [`DependencyChecks`], and describes itself in a [`MemberReport`]
+//! and an [`EligibilityReport`]. The leader ranks the voters by the latter, and merges the former into the replicated
+//! [`HealthRecord`]. Every agent derives its [`HealthVerdict`] from that record and its own view with
+//! [`ClusterHealth::assess`]. The API, the metrics and the notifications only display that verdict.
 //!
 //! No safety rule depends on this module.
 
+mod checks;
+mod dependency;
+mod eligibility;
 mod problem;
 mod readiness;
 mod record;
 mod report;
+mod scope;
 mod targets;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use std::collections::BTreeSet;
 
@@ -21,11 +27,16 @@ use quorate_proto::MemberId;
 use quorate_proto::autopilot::Cause;
 use quorate_proto::identity::AgentRole;
 
+pub use self::checks::{CheckOutcome, DependencyChecks, StandbyReport};
+pub use self::dependency::Dependency;
+pub use self::eligibility::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
 pub use self::problem::{Problem, ProblemKind};
 pub use self::readiness::{EligibilityGate, ExpectedWork};
-pub use self::record::HealthRecord;
+pub use self::record::{HealthRecord, PolledMember};
 pub use self::report::{CertificateValidity, Duty, MemberReport, Observations, Shortfalls, WitnessAccess};
-pub use self::targets::TargetChecks;
+pub use self::scope::TaskScope;
+pub use self::targets::{CheckedTarget, TargetChecks};
+pub use self::verdict::HealthVerdict;
 use crate::cluster::View;
 use crate::cluster::autopilot::faults;
 use crate::cluster::member::MemberState;

@@ -8,7 +8,8 @@
 //! - `terraform` is a fake Terraform with non-idempotent resources, served by `state_handler`. In `unsaved`, applies
 //!   leave their states in files.
 //! - `clients` and `faults` generate events, and `checks` verifies the results.
-//! - `outages` disconnects some agents from Consul. `pause` and `holds` block runs.
+//! - `probes` supplies the results of the dependency checks, and `outages` disconnects some agents from Consul.
+//! - `pause` and `holds` block runs.
 //! - `reviews`, `guards`, `manual`, `editions` and `renames` each add a task with its operator and invariants.
 //! - `witness` is the Consul witness for two agents, `replacements` changes the voters, and `restores` restores
 //!   snapshots.
@@ -47,6 +48,7 @@ mod manual;
 mod outages;
 mod pause;
 mod pools;
+mod probes;
 mod regressions;
 mod renames;
 mod replacements;

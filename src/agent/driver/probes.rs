@@ -13,23 +13,20 @@ mod requirements;
 mod targets;
 mod vault;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_core::coordinator::{BlockedTasks, Coordinator, EligibilityReport, Mode};
-use quorate_core::health::HealthRecord;
-use quorate_core::task::TaskName;
+use quorate_core::coordinator::{Coordinator, Mode};
+use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks, EligibilityReport, HealthRecord};
 use quorate_proto::MemberId;
-use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
 use quorate_run::revisions::LocalFilesReport;
 use quorate_run::runner::Standby;
 use quorate_source::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
-use tracing::{info, warn};
 
 use self::dependencies::{ProvidersProbe, SourceProbe, StorageKeyProbe, TerraformProbe};
 use self::exchange::ReportExchange;
@@ -68,10 +65,7 @@ impl Probes {
         member_health: Option<Arc<MemberHealthService>>,
     ) -> Self {
         let (files, mut files_rx) = watch::channel(None::<LocalFiles>);
-        let (findings_tx, findings) = watch::channel(DependencyChecks {
-            delegates_runs: execution.delegation_enabled,
-            ..DependencyChecks::default()
-        });
+        let (findings_tx, findings) = watch::channel(DependencyChecks::new(execution.delegation_enabled));
         let (reports_tx, eligibility_reports) = mpsc::channel(1);
         let (record_tx, health_record) = watch::channel(Arc::default());
         if settings.network.is_some() {
@@ -138,29 +132,11 @@ impl Probes {
     }
 }
 
-/// The result of one check.
-#[derive(Default)]
-struct ProbeResult {
-    /// The error message, if the check failed.
-    failure: Option<String>,
-    blocked: BlockedTasks,
-    /// Whether more checks are needed before the first result can be trusted.
-    is_inconclusive: bool,
-}
-
-impl ProbeResult {
-    /// Returns a failure that keeps this agent from executing these tasks.
-    fn blocking_runs(reason: String, tasks: BTreeSet<TaskName>) -> Self {
-        let blocked = BlockedTasks { as_executor: tasks, ..BlockedTasks::default() };
-        Self { failure: Some(reason), blocked, is_inconclusive: false }
-    }
-}
-
 /// The check of one dependency.
 trait Probe {
     fn dependency(&self) -> Dependency;
 
-    fn check(&mut self, requirements: &Arc<Requirements>) -> impl Future<Output = ProbeResult> + Send;
+    fn check(&mut self, requirements: &Arc<Requirements>) -> impl Future<Output = CheckOutcome> + Send;
 
     /// Completes when the next check should not wait for the interval.
     fn due_early(&mut self) -> impl Future<Output = ()> + Send {
@@ -178,27 +154,9 @@ async fn run_probe<P: Probe>(
     while requirements.wait_for(|requirements| requirements.has(dependency)).await.is_ok() {
         let next_check_at = Instant::now() + PROBE_INTERVAL;
         let current_requirements = requirements.borrow_and_update().clone();
-        let ProbeResult { failure, blocked, is_inconclusive } = probe.check(&current_requirements).await;
-        let finding = failure.map_or(CheckResult::Passed, CheckResult::Failed);
-        let blocked = Arc::new(blocked);
+        let outcome = probe.check(&current_requirements).await;
         findings_tx.send_if_modified(|findings| {
-            if is_inconclusive && findings.awaited.contains(&dependency) {
-                return false;
-            }
-            let was_awaited = !requirements.has_changed().unwrap_or_default() && findings.awaited.remove(&dependency);
-            let Some(last_finding) = findings.by_dependency.get_mut(&dependency) else { return false };
-            if findings.blocked_by.insert(dependency, blocked.clone()) == Some(blocked) && *last_finding == finding {
-                return was_awaited;
-            }
-            let check = dependency.as_str();
-            match (&*last_finding, &finding) {
-                (CheckResult::Failed(_), CheckResult::Failed(_)) => {}
-                (_, CheckResult::Failed(reason)) => warn!(check, "task dependency check failed: {reason}"),
-                (CheckResult::Failed(_), _) => info!(check, "this agent can use {} again", dependency.name()),
-                _ => {}
-            }
-            *last_finding = finding;
-            true
+            findings.finish_check(dependency, outcome, !requirements.has_changed().unwrap_or_default())
         });
         tokio::select! {
             () = sleep_until(next_check_at) => {}
@@ -217,8 +175,6 @@ async fn track_newer_states(
     while files.changed().await.is_ok() {
         let (mut tasks, required) = (files.borrow_and_update().too_old_for.clone(), requirements.borrow().clone());
         tasks.retain(|name| required.tasks.iter().any(|task| task.runs_here && task.spec.name.as_str() == name));
-        if *findings_tx.borrow().newer_states != tasks {
-            findings_tx.send_modify(|findings| findings.newer_states = tasks.into());
-        }
+        findings_tx.send_if_modified(|findings| findings.record_newer_states(tasks));
     }
 }

@@ -10,10 +10,11 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{DiskFault, Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
 use quorate_core::definition::spec::Executors;
+use quorate_core::health::{Dependency, DependencyChecks, HealthVerdict};
 use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
 use quorate_proto::{Epoch, MemberId};
-use quorate_report::health::{Dependency, DependencyChecks, Health};
+use quorate_report::health::Health;
 use quorate_report::metrics::Metrics;
 use quorate_report::metrics::text::MetricsText as _;
 use quorate_report::tasks_snapshot::{SourceReport, TasksSnapshot};
@@ -23,7 +24,6 @@ use tracing::{info, warn};
 
 use super::peer_handle::PeerHandle;
 use super::readiness;
-use super::verdict::Verdict;
 use crate::epochs;
 use crate::event_stream::EventStream;
 use crate::past_leader::PastLeader;
@@ -37,7 +37,7 @@ pub(super) struct Publisher {
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
     pub(super) events: Arc<EventStream>,
-    pub(super) verdict: Verdict,
+    pub(super) verdict: HealthVerdict,
     findings: DependencyChecks,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
@@ -61,7 +61,7 @@ impl Publisher {
             tasks: watch::Sender::new(Arc::new(TasksSnapshot::default())),
             health: watch::Sender::new(Health::default()),
             events: Arc::default(),
-            verdict: Verdict::new(&peer.views.borrow(), settings.cluster.role),
+            verdict: HealthVerdict::new(&peer.views.borrow(), settings.cluster.role),
             findings: DependencyChecks::default(),
             metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
@@ -122,20 +122,20 @@ impl Publisher {
         self.check_certificate();
         let unreadable = coordinator.leadership().unreadable_reason().map(|_| Dependency::StorageKey.failure());
         if self.verdict.update(&view, unreadable.or(self.disk_fault.as_ref().map(DiskFault::summary))) {
-            self.metrics.observe_health(&self.verdict.health);
-            self.history.set_health(self.verdict.health.clone());
+            self.metrics.observe_health(self.verdict.health());
+            self.history.set_health(self.verdict.health().clone());
         }
         self.metrics.observe_view(&view, is_leader);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, is_leader));
         self.events.observe(&self.cluster.borrow());
         let (disk_fault, ineligible) =
-            (self.disk_fault.as_ref().map(ToString::to_string), self.verdict.ineligible_reason.clone());
+            (self.disk_fault.as_ref().map(ToString::to_string), self.verdict.ineligible_reason().map(str::to_owned));
         let health = readiness::health(&view, coordinator.leadership(), is_leader, disk_fault.as_deref(), ineligible);
         if health.failed_checks().next().is_none() {
             self.verdict.mark_ready();
         }
-        let report = self.verdict.local_report.clone();
+        let report = self.verdict.local_report().clone();
         self.health.send_replace(Health { dependency_checks: self.findings.clone(), report, ..health });
     }
 
@@ -146,7 +146,7 @@ impl Publisher {
 
     /// Checks whether the API certificate is about to expire. Returns whether the state must be published again.
     pub(super) fn check_certificate(&mut self) -> bool {
-        self.verdict.set_certificate(self.metrics.api_certificate())
+        self.verdict.set_certificate(self.metrics.api_certificate(), clock::utc().timestamp())
     }
 
     /// Drops the differences of agents that neither run nor vote. An agent that returns reports them again.

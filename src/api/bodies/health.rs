@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::health::{ClusterHealth, HealthStatus, ProblemKind};
-use quorate_report::health::StandbyReport;
+use quorate_core::health::{ClusterHealth, HealthStatus, ProblemKind, StandbyReport};
 use serde::{Deserialize, Serialize};
 
 use super::OpenEnum;

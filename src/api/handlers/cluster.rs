@@ -16,9 +16,8 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::{AnonymousPolicy, Role};
-use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::duration;
-use quorate_core::health::HealthStatus;
+use quorate_core::health::{BlockedTasks, HealthStatus};
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 

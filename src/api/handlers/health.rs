@@ -5,7 +5,7 @@ use quorate_agent::handle::{ApiResponse, TasksSnapshot};
 use quorate_cluster::View;
 use quorate_cluster::autopilot::faults;
 use quorate_core::access::Role;
-use quorate_report::health::{Dependency, StandbyReport};
+use quorate_core::health::{Dependency, StandbyReport};
 
 use super::call::{AgentContext, Call};
 use super::error::{ApiError, ApiResult, json, text};
@@ -37,8 +37,7 @@ pub(crate) fn ready(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResponse 
         let has_failed_check = health.dependency_checks.results().any(|(_, failure)| failure.is_some());
         let standby = health
             .dependency_checks
-            .standby
-            .as_ref()
+            .standby()
             .and_then(|report| standby_check(report, has_failed_check, context, call));
         // The `disk` check covers the working directory unless that fails.
         let results = health.dependency_checks.results().filter(|result| *result != (Dependency::WorkingDir, None));

@@ -11,8 +11,8 @@
 //!
 //! No safety rule depends on this module.
 
-mod report;
 mod rotation;
+mod shortfall;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,12 +22,13 @@ use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 use tracing::warn;
 
-pub use self::report::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
 use self::rotation::Rotation;
+use self::shortfall::{Shortfall, shortfalls};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Executors;
+use crate::health::{Eligibility, EligibilityReport};
 use crate::records::Resignations;
 
 /// How long one voter must be eligible while another is not before the leader acts. Agents detect the start and end of
@@ -145,7 +146,7 @@ impl EligibilityTracker {
         let candidates = view.members.iter().filter(|it| it.voter && it.role == AgentRole::Agent);
         let live_ids = candidates.filter(|it| it.state == MemberState::Alive).map(|it| &it.id);
         let voter_reports = live_ids.clone().filter_map(|id| reports.get_key_value(id));
-        let shortfalls = report::shortfalls(voter_reports, &view.observer, executors, task_exists);
+        let shortfalls = shortfalls(voter_reports, &view.observer, executors, task_exists);
         let local_report = reports.get(&view.observer).cloned().unwrap_or_default();
         let best = self.best_voters(&shortfalls, local_report, &view.observer, now);
         for id in live_ids {
@@ -167,7 +168,7 @@ impl EligibilityTracker {
     /// Returns the voters that can do the most work, excluding those that would probably fail again as the leader.
     fn best_voters(
         &mut self,
-        shortfalls: &BTreeMap<&MemberId, report::Shortfall>,
+        shortfalls: &BTreeMap<&MemberId, Shortfall>,
         local_report: EligibilityReport,
         me: &MemberId,
         now: Duration,

@@ -11,7 +11,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
-use super::eligibility::{EligibilityDecision, EligibilityReport};
+use super::eligibility::EligibilityDecision;
 use super::recorder::DeferredAction;
 use super::runs::Runs;
 use super::state::State;
@@ -26,6 +26,7 @@ use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now, View};
 use crate::definition::spec::Executors;
+use crate::health::EligibilityReport;
 use crate::records::{INELIGIBLE, RESIGNATIONS, STEPPED_DOWN, StepDownRecord};
 
 /// How long a stopping agent waits for its successor to become the leader.

@@ -6,12 +6,24 @@ use quorate_cluster::collections::Sort as _;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
+use super::eligibility::EligibilityReport;
 use super::report::{Duty, MemberReport, Observations};
 use crate::cluster::View;
 use crate::cluster::view::MemberView;
 
 /// The maximum number of entries, which keeps the record small in a large cluster.
 const ENTRIES_MAX: usize = 64;
+
+/// What the leader learns from a member in each round.
+#[derive(Debug)]
+pub struct PolledMember {
+    /// The input of the leader's ranking. `None` for a witness.
+    pub eligibility: Option<EligibilityReport>,
+    /// The input of the cluster's health.
+    pub report: MemberReport,
+    /// Whether the member passes all readiness checks.
+    pub is_ready: bool,
+}
 
 /// The last known reports of the members. A member's entry outlasts its process, until gossip forgets the member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,8 +46,23 @@ struct MemberEntry {
 }
 
 impl HealthRecord {
+    /// Records a round of reports, and returns those that the leader's coordinator needs.
+    pub fn add_round(
+        &mut self,
+        round: BTreeMap<MemberId, PolledMember>,
+        view: &View,
+    ) -> BTreeMap<MemberId, EligibilityReport> {
+        let mut reports = BTreeMap::new();
+        for (id, polled) in round {
+            self.add_report(&id, polled.report, polled.is_ready);
+            reports.extend(polled.eligibility.map(|report| (id, report)));
+        }
+        self.follow_view(view);
+        reports
+    }
+
     /// Records a member's latest report, and whether the member passes all readiness checks.
-    pub fn add_report(&mut self, member: &MemberId, report: MemberReport, is_ready: bool) {
+    pub(super) fn add_report(&mut self, member: &MemberId, report: MemberReport, is_ready: bool) {
         let entry = self.members.entry(member.to_string()).or_default();
         if is_ready {
             let tolerated = entry.tolerated.get_or_insert_default();
@@ -49,8 +76,8 @@ impl HealthRecord {
         entry.report = MemberReport { shortfalls, placement, ..report };
     }
 
-    /// Follows the changes of members and voters. Call it after each round of reports.
-    pub fn follow_view(&mut self, view: &View) {
+    /// Follows the changes of members and voters.
+    pub(super) fn follow_view(&mut self, view: &View) {
         let has_been_ready = |id: &MemberId| self.entry(id).is_some_and(|entry| entry.tolerated.is_some());
         let has_vacancy = if view.consul_witness.is_some() { view.voters < 2 } else { view.voters.is_multiple_of(2) };
         let awaits_successor = has_vacancy || !view.voter_set.iter().all(|voter| has_been_ready(&voter.id));

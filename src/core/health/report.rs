@@ -42,6 +42,12 @@ pub struct Observations {
 }
 
 impl Observations {
+    /// Replaces everything about devices with what `targets` has. Returns whether that changed anything.
+    pub(super) fn set_targets(&mut self, targets: Self) -> bool {
+        let next = Self { tasks_without_secret: self.tasks_without_secret.clone(), ..targets };
+        std::mem::replace(self, next) != *self
+    }
+
     /// Returns everything that any of these agents observed.
     pub(super) fn union<'a>(reports: impl Iterator<Item = &'a MemberReport>) -> Self {
         reports.map(|report| report.observations.clone()).fold(Self::default(), |mut all, next| {

@@ -1,5 +1,7 @@
 //! Tests of the verdict, the record and the readiness gate.
 
+mod checks;
+
 use quorate_cluster::view::ConsulWitnessView;
 use quorate_proto::message::Voter;
 

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use chrono::{DateTime, Local};
 use quorate_cluster::member::MemberState;
 use quorate_core::access::{TokenRecord, TokenTable};
+use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks, StandbyReport};
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::records::Pause;
 use quorate_core::records::plans::{ChangeSummary, PlanView};
@@ -21,7 +22,7 @@ use test_support::generated;
 use tokio::sync::watch;
 
 use super::*;
-use crate::health::{Check, CheckResult, Dependency, DependencyChecks, Health};
+use crate::health::{Check, Health};
 use crate::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
 
 const HEAD: &str = "\
@@ -151,7 +152,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Check { name, passed: true, text: String::new() }
     };
     let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping", "eligible"].map(check).into();
-    let by_dependency = [
+    let dependencies = [
         Dependency::Consul,
         Dependency::Inventory,
         Dependency::Vault,
@@ -161,11 +162,13 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Dependency::StorageKey,
         Dependency::Process,
         Dependency::Target,
-    ]
-    .map(|dependency| (dependency, CheckResult::Passed))
-    .into();
-    let dependency_checks =
-        DependencyChecks { by_dependency, standby: Some(Arc::default()), ..DependencyChecks::default() };
+    ];
+    let mut dependency_checks = DependencyChecks::default();
+    dependency_checks.require(&dependencies.into());
+    for dependency in dependencies {
+        dependency_checks.finish_check(dependency, CheckOutcome::default(), true);
+    }
+    dependency_checks.record_preparation(StandbyReport::default(), [].into(), true);
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
     let (health_sender, health) = watch::channel(Health { checks, dependency_checks, ..Health::default() });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});

@@ -87,7 +87,7 @@ impl Collector for ScrapeCollector {
             .map(|(dependency, error)| ([("check", dependency.as_str())], i64::from(error.is_none())));
         let help = "1 while this agent can use a task dependency, by check; only in a cluster";
         labeled_gauge(out, "work_check_passed", help, dependency_checks)?;
-        if let Some(standby) = &health.dependency_checks.standby {
+        if let Some(standby) = health.dependency_checks.standby() {
             let counts = [("ready", standby.ready), ("pending", standby.pending), ("failed", standby.failed.len())];
             let counts = counts.map(|(state, count)| ([("state", state)], i64::try_from(count).unwrap_or(i64::MAX)));
             let help =

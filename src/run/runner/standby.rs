@@ -14,13 +14,12 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::collections::{Collect as _, Sort as _};
-use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::address::redact_credentials;
 use quorate_core::definition::spec::{Executor, TaskSpec};
+use quorate_core::health::{DependencyChecks, StandbyReport};
 use quorate_core::registry::{self, TaskRevision};
 use quorate_core::revision::{ModuleDefinition, ModuleSnapshot};
 use quorate_core::task::TaskName;
-use quorate_report::health::{DependencyChecks, StandbyReport};
 use quorate_terraform::revision::{Providers, remove_all};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -114,7 +113,7 @@ impl Standby {
                 has_leftovers = false;
             }
             // Without modules or problems the report is empty, and listing thousands of commands is costly.
-            let has_report = !tasks.is_empty() || !dependency_checks.borrow().unmet_requirements.is_empty();
+            let has_report = !tasks.is_empty() || !dependency_checks.borrow().unmet_requirements().is_empty();
             let commands = if has_report { self.commands() } else { Vec::new() };
             dependency_checks
                 .send_if_modified(|dependency_checks| publish(&tasks, &commands, has_tried_all, dependency_checks));
@@ -216,12 +215,8 @@ fn publish(
     let failed_tasks =
         tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(error)) if error.blocks_runs()));
     let unprepared = failed_tasks.map(|(task, _)| task.clone()).collect_set();
-    let preparation = Arc::new(BlockedTasks { unprepared, has_tried_all, ..BlockedTasks::default() });
-    let standby = Some(Arc::new(report(tasks, commands, &dependency_checks.unmet_requirements)));
-    let has_changed = dependency_checks.standby != standby || dependency_checks.blocked_by_preparation != preparation;
-    dependency_checks.standby = standby;
-    dependency_checks.blocked_by_preparation = preparation;
-    has_changed
+    let report = report(tasks, commands, dependency_checks.unmet_requirements());
+    dependency_checks.record_preparation(report, unprepared, has_tried_all)
 }
 
 /// Counts the tasks by readiness. A task with missing prerequisites is not ready, even if `init` has succeeded. The

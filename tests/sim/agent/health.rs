@@ -7,11 +7,7 @@
 //! - "rollout": an agent that cannot read the source, which all others can, does not become ready.
 
 use quorate_core::coordinator::Coordinator;
-use quorate_core::health::{
-    ClusterHealth, Duty, EligibilityGate, ExpectedWork, HealthRecord, HealthStatus, MemberReport, Shortfalls,
-    WitnessAccess,
-};
-use quorate_core::records::HEALTH;
+use quorate_core::health::HealthStatus;
 
 use super::host::Host;
 use super::scenario::{MODULE, MS, SECOND};
@@ -34,7 +30,6 @@ pub(super) enum Defect {
 
 impl World {
     pub(super) fn play_health(&mut self) -> Result<(), Violation> {
-        self.publish_health();
         self.run_until(10 * SECOND)?;
         if self.rng.percent(50) {
             self.roll_out()?;
@@ -155,58 +150,6 @@ impl World {
         self.expect("tolerance", keeps_running, || {
             format!("the tolerance was {tolerance}, but {survivors:?} run no task")
         })
-    }
-
-    /// Collects and stores the reports every two seconds, as `agent::driver::probes::exchange` does.
-    fn publish_health(&mut self) {
-        self.after(2 * SECOND, Self::publish_health);
-        let Some(leader) = self.leader().filter(|_| self.scenario.defect != Some(Defect::NothingIsPublished)) else {
-            return;
-        };
-        let stored = self.record_of(leader);
-        let mut record = stored.clone();
-        for life in self.running().into_iter().filter(|life| self.is_connected(life.host, leader.host)) {
-            record.add_report(&self.hosts[life.host].id, self.report_of(life), self.is_ready(life.host));
-        }
-        let view = self.cluster_of(leader).view();
-        record.follow_view(view);
-        if record != stored {
-            self.propose(leader, view.epoch, vec![HEALTH.put("", &record)], Box::new(|_, _| {}));
-        }
-    }
-
-    fn report_of(&self, life: ProcessId) -> MemberReport {
-        let work = self.outages.disconnected.get(&life.host).map(|_| Duty::Task(MODULE.into())).into_iter().collect();
-        MemberReport {
-            shortfalls: Some(Shortfalls { work, cause: "cannot read from Consul".to_owned() }),
-            witness: Some(WitnessAccess::from_view(self.cluster_of(life).view())),
-            ..MemberReport::default()
-        }
-    }
-
-    fn record_of(&self, life: ProcessId) -> HealthRecord {
-        let value = self.cluster_of(life).registers().get(HEALTH.register.name).and_then(|(_, value)| value.clone());
-        value.and_then(|value| HEALTH.decode(&self.load(life, value)?)).unwrap_or_default()
-    }
-
-    fn health_of(&self, life: ProcessId) -> ClusterHealth {
-        let mut view = self.cluster_of(life).view().clone();
-        if self.scenario.defect == Some(Defect::NobodyIsRetired) {
-            view.retired = [].into();
-        }
-        ClusterHealth::assess(&view, &self.record_of(life), &self.report_of(life))
-    }
-
-    fn is_ready(&self, host: usize) -> bool {
-        let Some(life) = self.life_of(host) else { return false };
-        let (view, shortfalls) = (self.cluster_of(life).view(), self.report_of(life).shortfalls);
-        let failure =
-            EligibilityGate::Starting.check(view, &self.record_of(life), shortfalls.as_ref(), ExpectedWork::All);
-        view.leader.is_some() && view.caught_up && view.readiness_obstacle.is_none() && failure.is_none()
-    }
-
-    fn cluster_of(&self, life: ProcessId) -> &quorate_core::cluster::Cluster {
-        &self.hosts[life.host].process.as_ref().unwrap().cluster
     }
 
     fn running(&self) -> Vec<ProcessId> {

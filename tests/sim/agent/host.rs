@@ -29,6 +29,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, 
 use super::events::ReportedEvents;
 use super::executor::Executor;
 use super::exit_reports::ExitReports;
+use super::probes::Probes;
 use super::revisions::SiteFiles;
 use super::runs::{Attempt, Guardian};
 use super::scenario::{self, MS, SECOND};
@@ -79,6 +80,7 @@ pub(super) struct Process {
     pub(super) attempts: BTreeMap<RunId, Attempt>,
     pub(super) executor: Executor,
     pub(super) exit_reports: ExitReports,
+    pub(super) probes: Probes,
     pub(super) saved_plans: SavedPlans,
     /// The tasks with a state request in progress, and that request's number.
     pub(super) state_locks: BTreeMap<String, u64>,
@@ -222,6 +224,7 @@ impl World {
         machine.process = Some(Process {
             life,
             boot,
+            probes: Probes::new(cluster.view(), self.scenario.delegates),
             cluster,
             commits: CommitQueue::new(self.rules),
             snapshot: coordinator.snapshot().cloned(),
@@ -254,9 +257,7 @@ impl World {
             self.deliver_leftover_states(life);
         }
         if self.scenario.has_outages() {
-            let delay = self.rng.range(MS, 5 * SECOND);
-            self.deliver_after(life, delay, move |world| world.probe(life));
-            self.poll_eligibility(life);
+            self.start_probes(life);
         }
     }
 
@@ -391,6 +392,9 @@ impl World {
         let members =
             live_members.map(|it| task::MemberInput { id: it.id.to_string(), ..task::MemberInput::default() });
         let members: Option<Vec<_>> = self.scenario.is_operated().then(|| members.collect());
+        if self.scenario.has_outages() {
+            self.update_verdict(life);
+        }
         self.send_to_thread(life, LOOP, move |world| {
             world.with_coordinator(life, |it, time| it.handle_view(view, members.as_deref(), time));
         });
@@ -456,6 +460,11 @@ impl World {
             self.trace(|| format!("n{} {event:?}", life.host + 1));
         }
         let Some(process) = self.process(life) else { return };
+        match &event {
+            Event::DiskFailed(fault) => process.probes.disk_fault = Some(fault.clone()),
+            Event::DiskRecovered(_) => process.probes.disk_fault = None,
+            _ => {}
+        }
         match event {
             Event::Committed(id) => process.commits.handle_outcome(id, Ok(())),
             Event::OutcomeUnknown(id) => process.commits.handle_outcome(id, Err(ProposeError::OutcomeUnknown)),

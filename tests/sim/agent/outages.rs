@@ -1,15 +1,13 @@
-//! Agents that cannot reach Consul: their health checks, their reports to the leader, and which agent must then be the
-//! leader.
+//! Agents that cannot reach Consul, and which agent must then be the leader.
 //!
 //! These outages last longer than the other faults, so they start after the cluster has recovered from those.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use quorate_core::coordinator::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
 use quorate_core::records::INELIGIBLE;
 
 use super::scenario::{CALM_FROM, MS, SECOND};
-use super::world::{ProcessId, World};
+use super::world::World;
 use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
@@ -21,50 +19,10 @@ pub(super) struct Outages {
     /// The hosts that cannot reach Consul.
     pub(super) disconnected: BTreeSet<usize>,
     /// Whether each leader hits a limit, which fails its check.
-    is_leader_limited: bool,
-    /// Each host's latest health check result, with the process that ran the check.
-    check_results: BTreeMap<usize, (ProcessId, Eligibility)>,
+    pub(super) is_leader_limited: bool,
 }
 
 impl World {
-    /// Checks Consul every five seconds.
-    pub(super) fn probe(&mut self, life: ProcessId) {
-        let is_limited = self.outages.is_leader_limited && self.leader() == Some(life);
-        let eligibility = if is_limited || self.outages.disconnected.contains(&life.host) {
-            Eligibility::Ineligible
-        } else {
-            Eligibility::Eligible
-        };
-        self.outages.check_results.insert(life.host, (life, eligibility));
-        self.deliver_after(life, 5 * SECOND, move |world| world.probe(life));
-    }
-
-    /// Polls the other agents' eligibility every two seconds, as a leader does.
-    pub(super) fn poll_eligibility(&mut self, life: ProcessId) {
-        self.deliver_after(life, 2 * SECOND, move |world| world.poll_eligibility(life));
-        let is_reachable = |(other, _): &&(ProcessId, Eligibility)| {
-            let process = self.hosts[other.host].process.as_ref().filter(|process| process.life == *other);
-            self.is_connected(life.host, other.host)
-                && process.is_some_and(|process| process.queued_while_stopped.is_none())
-        };
-        let reports = self.outages.check_results.values().filter(is_reachable);
-        let report = |eligibility| {
-            let failures = match eligibility {
-                Eligibility::Ineligible if self.outages.is_leader_limited => {
-                    CheckFailures { hit_limit: true, ..CheckFailures::default() }
-                }
-                Eligibility::Ineligible => {
-                    CheckFailures { hit_limit: false, other_checks: ["consul".to_owned()].into() }
-                }
-                _ => CheckFailures::default(),
-            };
-            EligibilityReport { eligibility, blocked: Some(BlockedTasks::default()), failures }
-        };
-        let reports =
-            reports.map(|(other, eligibility)| (self.hosts[other.host].id.clone(), report(*eligibility))).collect();
-        self.with_coordinator(life, |coordinator, time| coordinator.handle_eligibility_reports(&reports, time));
-    }
-
     pub(super) fn run_outages(&mut self) -> Result<(), Violation> {
         // A leader may still be killed at the end of the last fault.
         self.run_until(self.now.max(CALM_FROM + 3 * SECOND))?;

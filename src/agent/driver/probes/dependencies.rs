@@ -9,18 +9,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::coordinator::BlockedTasks;
+use quorate_core::health::{BlockedTasks, CheckOutcome, Dependency, DependencyChecks};
 use quorate_core::records::SEEN_NAMES;
 use quorate_core::task::seen_names;
 use quorate_peer::replica::Replica;
-use quorate_report::health::{Dependency, DependencyChecks};
 use quorate_run::runner::{Runner, machine};
 use quorate_source::{ProbeFailure, Registry};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::requirements::Requirements;
-use super::{PROBE_INTERVAL, Probe, ProbeResult};
+use super::{PROBE_INTERVAL, Probe};
 use crate::driver::sources::by_source;
 
 /// Interval between attempts to download Terraform.
@@ -38,7 +37,7 @@ impl Probe for SourceProbe {
         self.dependency
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let all_queries =
             requirements.tasks.iter().flat_map(|task| task.queries.union(&task.kv_queries)).cloned().collect_set();
         let Self { dependency, registry, replica } = &*self;
@@ -66,7 +65,7 @@ impl Probe for SourceProbe {
         for task in &requirements.tasks {
             blocked.add_failed_queries(&task.spec, &task.queries.intersection(&failed_queries).collect::<Vec<_>>());
         }
-        ProbeResult { failure, blocked, ..ProbeResult::default() }
+        CheckOutcome { failure, blocked, ..CheckOutcome::default() }
     }
 }
 
@@ -90,11 +89,11 @@ impl Probe for TerraformProbe {
         Dependency::Terraform
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         if let Some((path, verified_version)) = &self.verified_binary
             && file_version(path).await == Some(*verified_version)
         {
-            return ProbeResult::default();
+            return CheckOutcome::default();
         }
         // A download can be slow, so report the failure first.
         let has_just_changed = self.verified_binary.take().is_some();
@@ -109,13 +108,13 @@ impl Probe for TerraformProbe {
                 break result;
             }
             // Readiness waits for a download that fails at once, but not for one that is under way.
-            self.findings.send_if_modified(|findings| findings.awaited.remove(&Dependency::Terraform));
+            self.findings.send_if_modified(|findings| findings.stop_awaiting(Dependency::Terraform));
         };
         match result {
             Ok(path) => {
                 self.verified_binary = file_version(&path).await.map(|version| (path, version));
                 self.last_download = None;
-                ProbeResult::default()
+                CheckOutcome::default()
             }
             Err(reason) => block_dependent_tasks(self.dependency(), reason.to_string(), requirements),
         }
@@ -132,11 +131,11 @@ impl Probe for ProvidersProbe {
         Dependency::Providers
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let dir = self.dir.clone();
         match runtime::spawn_blocking(move || machine::check_executable(&dir)).await {
             Ok(Err(error)) => block_dependent_tasks(self.dependency(), error.to_string(), requirements),
-            _ => ProbeResult::default(),
+            _ => CheckOutcome::default(),
         }
     }
 }
@@ -149,12 +148,12 @@ impl Probe for StorageKeyProbe {
         Dependency::StorageKey
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let failure = requirements.read_error.clone();
-        ProbeResult {
+        CheckOutcome {
             blocked: BlockedTasks { cannot_decrypt: failure.is_some(), ..BlockedTasks::default() },
             failure,
-            ..ProbeResult::default()
+            ..CheckOutcome::default()
         }
     }
 }
@@ -163,8 +162,8 @@ pub(super) fn block_dependent_tasks(
     dependency: Dependency,
     reason: String,
     requirements: &Requirements,
-) -> ProbeResult {
-    ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.dependencies.contains(&dependency)))
+) -> CheckOutcome {
+    CheckOutcome::blocking_runs(reason, requirements.task_names_where(|task| task.dependencies.contains(&dependency)))
 }
 
 /// The inode of a file, and the time of its last change.

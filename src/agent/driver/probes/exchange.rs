@@ -8,8 +8,7 @@ use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{Feature, Lease, View};
-use quorate_core::coordinator::EligibilityReport;
-use quorate_core::health::HealthRecord;
+use quorate_core::health::{EligibilityReport, HealthRecord};
 use quorate_core::records::{DRAINED, HEALTH};
 use quorate_peer::replica::Replica;
 use quorate_proto::{Epoch, MemberId};
@@ -76,19 +75,14 @@ impl ReportExchange {
     }
 
     async fn collect(&mut self, members: &MemberHealthService, epoch: Epoch, round: usize) {
-        let reports = members.poll(round).await;
-        let eligibility =
-            reports.iter().filter_map(|(id, it)| Some((id.clone(), it.eligibility.clone()?))).collect_map();
-        // This fails only while the agent stops.
-        drop(self.eligibility.send(eligibility).await);
-
+        let polled = members.poll(round).await;
         let mut record = HealthRecord::clone(&self.record.borrow());
-        for (id, polled) in reports {
-            record.add_report(&id, polled.report, polled.is_ready);
-        }
+        let reports = record.add_round(polled, &self.views.borrow());
+        // This fails only while the agent stops.
+        drop(self.eligibility.send(reports).await);
+
         let drains = self.replica.values(&[DRAINED.register]).await.ok().filter(|_| members.delegates_runs());
         record.drained = drains.iter().flat_map(|it| DRAINED.scan(it)).map(|(id, _)| id.to_owned()).collect_set();
-        record.follow_view(&self.views.borrow());
         let entry = HEALTH.put("", &record);
         self.set_record(record);
         // A stalled write must not delay the eligibility reports. The next round repeats a failed one.

@@ -7,17 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::runtime::{self, BlockingTask};
+use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks};
 use quorate_core::task::TaskName;
-use quorate_report::health::{Dependency, DependencyChecks};
 use quorate_run::runner::Runner;
 use quorate_run::runner::machine::{self, MachineCheck, MachineError};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{info, warn};
 
+use super::Probe;
 use super::redefinition::Redefinition;
 use super::requirements::Requirements;
-use super::{Probe, ProbeResult};
 
 /// The check fails after this long, which outlasts the usual storage stall. After a second timeout, every agent has
 /// reported a fault that they share, and the runs of an agent that is alone with it can be given up.
@@ -38,7 +37,7 @@ pub(super) struct MachineProbe {
     working_dir: PathBuf,
     findings: watch::Sender<DependencyChecks>,
     /// A check that timed out. No other starts until it finishes, so a hung disk blocks only one thread.
-    pending_check: Option<BlockingTask<(ProbeResult, UnmetRequirements)>>,
+    pending_check: Option<BlockingTask<(CheckOutcome, UnmetRequirements)>>,
     /// Whether the current check has finished its writes. Runs may not depend on what it waits for after that.
     has_written: Arc<AtomicBool>,
 }
@@ -48,10 +47,10 @@ impl MachineProbe {
         Self { runner, working_dir, findings, pending_check: None, has_written: Arc::default() }
     }
 
-    fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<(ProbeResult, UnmetRequirements)> {
+    fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<(CheckOutcome, UnmetRequirements)> {
         let runner = self.runner.clone();
         let working_dir = self.working_dir.clone();
-        let delegation_enabled = self.findings.borrow().delegates_runs;
+        let delegation_enabled = self.findings.borrow().delegates_runs();
         let has_written = self.has_written.clone();
         has_written.store(false, Ordering::Relaxed);
         runtime::spawn_blocking(move || {
@@ -60,20 +59,6 @@ impl MachineProbe {
             check_tasks(&runner, result, &requirements, delegation_enabled)
         })
     }
-
-    /// Logs what has changed, and keeps the reasons for `quorate status`.
-    fn publish(&self, unmet: UnmetRequirements) {
-        let previous = self.findings.borrow().unmet_requirements.clone();
-        for (task, reason) in unmet.iter().filter(|(task, _)| !previous.contains_key(*task)) {
-            warn!(task = task.as_str(), "this agent is not ready for the task: {reason}");
-        }
-        for task in previous.keys().filter(|task| !unmet.contains_key(*task)) {
-            info!(task = task.as_str(), "this agent now meets the task's requirements");
-        }
-        if *previous != unmet {
-            self.findings.send_modify(|findings| findings.unmet_requirements = unmet.into());
-        }
-    }
 }
 
 impl Probe for MachineProbe {
@@ -81,14 +66,14 @@ impl Probe for MachineProbe {
         Dependency::WorkingDir
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let has_timed_out = self.pending_check.is_some();
         let mut check = self.pending_check.take().unwrap_or_else(|| self.spawn_check(requirements.clone()));
         let Ok(join_result) = tokio::time::timeout(TIMEOUT, &mut check).await else {
             self.pending_check = Some(check);
             let (dir, seconds) = (self.working_dir.display(), TIMEOUT.as_secs());
             let reason = format!("checking `working_dir` ({dir}) and the task files timed out after {seconds} seconds");
-            let mut result = ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.runs_here));
+            let mut result = CheckOutcome::blocking_runs(reason, requirements.task_names_where(|task| task.runs_here));
             if !self.has_written.load(Ordering::Relaxed) {
                 // Even with delegation, a leader can give up its own runs only together with its lease.
                 result.blocked.as_leader = result.blocked.as_executor.clone();
@@ -97,7 +82,7 @@ impl Probe for MachineProbe {
             return result;
         };
         let (probe_result, unmet) = join_result.unwrap_or_default();
-        self.publish(unmet);
+        self.findings.send_if_modified(|findings| findings.record_unmet_requirements(unmet));
         probe_result
     }
 }
@@ -137,15 +122,15 @@ impl Probe for ProcessProbe {
         Dependency::Process
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let result = machine::check_process().await.and_then(|()| self.check_headroom(requirements));
-        let Err(error) = result else { return ProbeResult::default() };
-        ProbeResult::blocking_runs(error.to_string(), requirements.task_names_where(|task| task.runs_here))
+        let Err(error) = result else { return CheckOutcome::default() };
+        CheckOutcome::blocking_runs(error.to_string(), requirements.task_names_where(|task| task.runs_here))
     }
 }
 
 /// Checks that runs could write to their directories. Performs blocking disk I/O.
-fn check_directories(working_dir: &Path, requirements: &Requirements) -> ProbeResult {
+fn check_directories(working_dir: &Path, requirements: &Requirements) -> CheckOutcome {
     if let Err(reason) = machine::check_writable(working_dir) {
         let tasks_in_dir =
             requirements.task_names_where(|task| task.runs_here && task.spec.working_dir.starts_with(working_dir));
@@ -154,23 +139,23 @@ fn check_directories(working_dir: &Path, requirements: &Requirements) -> ProbeRe
             tasks_in_dir.contains(&task.spec.name) && machine::check_directory(&task.spec.working_dir).is_err()
         });
         if !blocked.is_empty() {
-            return ProbeResult::blocking_runs(reason.to_string(), blocked);
+            return CheckOutcome::blocking_runs(reason.to_string(), blocked);
         }
     }
     let local_tasks = requirements.tasks.iter().filter(|task| task.runs_here);
     let failures = machine::test_writes(local_tasks.map(|task| task.spec.working_dir.as_path()));
-    let Some(reason) = failures.values().next() else { return ProbeResult::default() };
+    let Some(reason) = failures.values().next() else { return CheckOutcome::default() };
     let blocked = requirements.task_names_where(|task| failures.contains_key(task.spec.working_dir.as_path()));
-    ProbeResult::blocking_runs(reason.to_string(), blocked)
+    CheckOutcome::blocking_runs(reason.to_string(), blocked)
 }
 
 /// Adds each task's unmet local requirements to a result. Performs blocking disk I/O.
 fn check_tasks(
     runner: &Runner,
-    mut probe_result: ProbeResult,
+    mut probe_result: CheckOutcome,
     requirements: &Requirements,
     delegation_enabled: bool,
-) -> (ProbeResult, UnmetRequirements) {
+) -> (CheckOutcome, UnmetRequirements) {
     probe_result.blocked.as_leader = requirements.task_names_where(|task| task.missing_config.is_some());
     let mut machine = MachineCheck::new(runner);
     let mut unmet = UnmetRequirements::new();

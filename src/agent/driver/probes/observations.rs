@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use quorate_cluster::View;
-use quorate_core::health::{HealthRecord, Observations};
-use quorate_report::health::{Dependency, DependencyChecks};
+use quorate_core::health::{DependencyChecks, HealthRecord, Observations};
 use tokio::sync::watch;
 
 /// Publishes this agent's observations, and reads those of its peers.
@@ -16,17 +15,6 @@ pub(super) struct SharedObservations {
 }
 
 impl SharedObservations {
-    /// Changes this agent's observations, unless no task needs the check any more.
-    pub(super) fn update(&self, check: Dependency, change: impl FnOnce(&mut Observations)) {
-        self.findings.send_if_modified(|findings| {
-            let previous = findings.observations.clone();
-            if findings.by_dependency.contains_key(&check) {
-                change(&mut findings.observations);
-            }
-            findings.observations != previous
-        });
-    }
-
     pub(super) fn of_peers(&self) -> Observations {
         self.record.borrow().peer_observations(&self.views.borrow())
     }

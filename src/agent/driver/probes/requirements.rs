@@ -8,9 +8,9 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
+use quorate_core::health::{CheckedTarget, Dependency, DependencyChecks, TaskScope};
 use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
-use quorate_report::health::{CheckResult, Dependency, DependencyChecks, TaskScope};
 use quorate_run::runner::Runner;
 use quorate_source::vault::Access;
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup, TextLocation};
@@ -41,29 +41,6 @@ impl Requirements {
         self.dependencies.contains(&dependency)
     }
 
-    /// Drops the results of the checks that are no longer needed, and marks the new checks as pending.
-    fn start_checks(&self, findings: &mut DependencyChecks) {
-        findings.by_dependency.retain(|dependency, _| self.has(*dependency));
-        findings.blocked_by.retain(|dependency, _| self.has(*dependency));
-        findings.awaited.retain(|dependency| self.has(*dependency));
-        if findings.scope.is_none() {
-            findings.awaited.clone_from(&self.dependencies);
-        }
-        if self.tasks.is_empty() {
-            findings.unmet_requirements = Arc::default();
-        }
-        if !self.has(Dependency::Target) {
-            findings.observations.reached_targets.clear();
-            findings.observations.unreachable_targets.clear();
-        }
-        if !self.has(Dependency::Vault) {
-            findings.observations.tasks_without_secret.clear();
-        }
-        for dependency in &self.dependencies {
-            findings.by_dependency.entry(*dependency).or_insert(CheckResult::Pending);
-        }
-    }
-
     /// Returns the names of the tasks that meet a condition.
     pub(super) fn task_names_where(&self, condition: impl Fn(&TaskRequirements) -> bool) -> BTreeSet<TaskName> {
         self.tasks.iter().filter(|task| condition(task)).map(|task| task.spec.name.clone()).collect_set()
@@ -88,7 +65,7 @@ pub(super) struct TaskRequirements {
     /// The templates that read from Vault.
     pub(super) vault_templates: Vec<(TextLocation, String)>,
     /// The name and address of each target that has a `check`, if the task may run here.
-    pub(super) target_checks: BTreeSet<(String, String)>,
+    pub(super) target_checks: BTreeSet<CheckedTarget>,
     pub(super) dependencies: BTreeSet<Dependency>,
 }
 
@@ -134,17 +111,17 @@ impl RequirementsTracker {
             }
             let mut tasks = registry.expected_tasks();
             tasks.retain(|task| task.enabled);
-            let scope = has_caught_up.then(|| Arc::new(self.scope(&tasks, &registry)));
+            let scope = has_caught_up.then(|| self.scope(&tasks, &registry));
             let previous = requirements_tx.borrow().clone();
             let is_unchanged = previous.read_error == read_error && self.still_hold(&previous, &tasks, &registry);
             let requirements = (!is_unchanged).then(|| self.requirements(tasks, &registry, read_error));
             findings_tx.send_modify(|findings| {
                 // The probes publish under the same lock, so they can tell whether a result is for these requirements.
                 if let Some(requirements) = requirements {
-                    requirements.start_checks(findings);
+                    findings.require(&requirements.dependencies);
                     requirements_tx.send_replace(Arc::new(requirements));
                 }
-                (findings.tasks_loaded, findings.scope) = (true, scope);
+                findings.record_tasks(scope);
             });
         }
     }
@@ -207,7 +184,7 @@ impl RequirementsTracker {
         self.executor.as_ref().is_none_or(|executor| spec.run.run_on.allows(&self.runner.me, &executor.labels))
     }
 
-    fn checks_for(&self, spec: &TaskSpec) -> BTreeSet<(String, String)> {
+    fn checks_for(&self, spec: &TaskSpec) -> BTreeSet<CheckedTarget> {
         let targets = spec.run.rollout.targets.iter().filter(|_| self.runs_here(spec));
         targets.filter_map(|name| Some((name.clone(), self.target_checks.get(name)?.clone()))).collect_set()
     }

@@ -9,16 +9,14 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_ok};
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::health::TargetChecks;
-use quorate_report::health::Dependency;
+use quorate_core::health::{CheckOutcome, CheckedTarget, Dependency, TargetChecks};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
-use tracing::{info, warn};
 
 use super::observations::SharedObservations;
 use super::requirements::Requirements;
-use super::{PROBE_INTERVAL, Probe, ProbeResult};
+use super::{PROBE_INTERVAL, Probe};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A task change starts a round early. It skips the devices that were checked within this time, because
@@ -30,30 +28,18 @@ static LOOKUPS: Semaphore = Semaphore::const_new(4);
 /// Checks all devices concurrently.
 pub(super) struct TargetProbe {
     observations: SharedObservations,
-    /// The devices, by target name and address.
-    devices: BTreeMap<(String, String), Device>,
+    checks: TargetChecks,
+    devices: BTreeMap<CheckedTarget, Device>,
 }
 
 #[derive(Default)]
 struct Device {
-    checks: TargetChecks,
     checked_at: Option<Instant>,
-    last_error: String,
 }
 
 impl TargetProbe {
     pub(super) fn new(observations: SharedObservations) -> Self {
-        Self { observations, devices: BTreeMap::new() }
-    }
-
-    fn publish(&self) {
-        let names = |is_reachable| {
-            let devices = self.devices.iter().filter(|(_, device)| device.checks.is_reachable() == Some(is_reachable));
-            devices.map(|((name, _), _)| name.clone()).collect_set()
-        };
-        self.observations.update(self.dependency(), |own| {
-            (own.reached_targets, own.unreachable_targets) = (names(true), names(false));
-        });
+        Self { observations, checks: TargetChecks::default(), devices: BTreeMap::new() }
     }
 }
 
@@ -62,42 +48,31 @@ impl Probe for TargetProbe {
         Dependency::Target
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let targets = requirements.tasks.iter().flat_map(|task| &task.target_checks).collect_set();
+        self.checks.require(&targets);
         self.devices =
             targets.into_iter().map(|it| (it.clone(), self.devices.remove(it).unwrap_or_default())).collect_map();
-        let Self { observations, devices } = self;
-        join_all(devices.iter_mut().map(|((name, address), device)| device.check(name, address, observations))).await;
-        self.publish();
-        let Some(device) = self.devices.values().find(|device| device.checks.is_shortfall()) else {
-            let is_inconclusive = self.devices.values().any(|device| !device.checks.is_conclusive());
-            return ProbeResult { is_inconclusive, ..ProbeResult::default() };
-        };
-        let is_shortfall = |target: &(String, String)| self.devices[target].checks.is_shortfall();
-        let tasks = requirements.task_names_where(|task| task.target_checks.iter().any(is_shortfall));
-        ProbeResult::blocking_runs(format!("{}, although another agent can", device.last_error), tasks)
+        let results = join_all(self.devices.iter_mut().map(|((_, address), device)| device.check(address))).await;
+        let peers = self.observations.of_peers();
+        for (target, result) in self.devices.keys().zip(results) {
+            if let Some(result) = result {
+                self.checks.record(target, result.err().map(|error| error.to_string()).as_deref(), &peers);
+            }
+        }
+        self.observations.findings.send_if_modified(|findings| findings.observe_targets(self.checks.observations()));
+        self.checks.outcome(requirements.tasks.iter().map(|task| (&task.spec.name, &task.target_checks)))
     }
 }
 
 impl Device {
-    async fn check(&mut self, name: &str, address: &str, observations: &SharedObservations) {
+    /// Connects to the device, unless it was just checked.
+    async fn check(&mut self, address: &str) -> Option<io::Result<()>> {
         if self.checked_at.is_some_and(|at| at.elapsed() < SPACING) {
-            return;
+            return None;
         }
         self.checked_at = Some(Instant::now());
-        let was_unreachable = self.checks.is_reachable() == Some(false);
-        match timeout(CONNECT_TIMEOUT, connect(address)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(()) => self.checks.record_success(),
-            Err(error) => {
-                self.checks.record_failure(observations.of_peers().reached_targets.contains(name));
-                self.last_error = format!("cannot connect to target {name:?} at {address}: {error}");
-            }
-        }
-        match (was_unreachable, self.checks.is_reachable()) {
-            (false, Some(false)) => warn!("{}", self.last_error),
-            (true, Some(true)) => info!("connected to target {name:?} at {address} again"),
-            _ => {}
-        }
+        Some(timeout(CONNECT_TIMEOUT, connect(address)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())))
     }
 }
 

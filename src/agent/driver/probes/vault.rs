@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::health::{CheckOutcome, Dependency};
 use quorate_core::task::TaskName;
-use quorate_report::health::Dependency;
 use quorate_run::runner::Runner;
 use quorate_source::vault;
 use quorate_terraform::template::{self, Lookup, RenderError, TextLocation};
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::dependencies::block_dependent_tasks;
 use super::observations::SharedObservations;
 use super::requirements::Requirements;
-use super::{PROBE_INTERVAL, Probe, ProbeResult};
+use super::{PROBE_INTERVAL, Probe};
 
 /// The retry interval if a failure has side effects: a login can lock its user out, and a successful read can create a
 /// secret.
@@ -49,16 +49,16 @@ impl VaultProbe {
     }
 
     /// Checks access to each secret. An `Err` affects every task that uses Vault.
-    async fn check_permissions(&mut self, requirements: &Requirements) -> Result<ProbeResult, String> {
+    async fn check_permissions(&mut self, requirements: &Requirements) -> Result<CheckOutcome, String> {
         let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
         let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
         let Ok(response) = timeout(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await else {
             return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
         };
         let denied = response.map_err(|error| error.to_string())?;
-        let Some(reason) = denied.values().next() else { return Ok(ProbeResult::default()) };
+        let Some(reason) = denied.values().next() else { return Ok(CheckOutcome::default()) };
         let tasks = requirements.task_names_where(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
-        Ok(ProbeResult::blocking_runs(reason.to_string(), tasks))
+        Ok(CheckOutcome::blocking_runs(reason.to_string(), tasks))
     }
 
     /// Renders the templates that failed here or on a peer, except for the tasks that are missing a permission.
@@ -98,7 +98,7 @@ impl Probe for VaultProbe {
         Dependency::Vault
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let mut result = match self.check_permissions(requirements).await {
             Ok(result) => result,
             Err(reason) => return block_dependent_tasks(self.dependency(), reason, requirements),
@@ -108,7 +108,7 @@ impl Probe for VaultProbe {
             .task_names_where(|task| task.vault_templates.iter().any(|(_, text)| self.failures.contains_key(text)));
         result.blocked.as_executor.extend(tasks.iter().cloned());
         result.failure = result.failure.or_else(|| Some(self.failures.values().next()?.reason.clone()));
-        self.observations.update(self.dependency(), |own| own.tasks_without_secret = tasks);
+        self.observations.findings.send_if_modified(|findings| findings.observe_missing_secrets(tasks));
         result
     }
 

@@ -9,6 +9,7 @@ use super::*;
 use crate::cluster::ClusterVersion;
 use crate::cluster::leadership::fixtures::{id, process};
 use crate::cluster::view::MemberView;
+use crate::health::{BlockedTasks, CheckFailures};
 
 #[test]
 fn an_ineligible_leader_transfers_leadership_to_the_lowest_eligible_id() {

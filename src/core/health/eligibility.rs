@@ -1,14 +1,12 @@
-//! Agents' eligibility reports, and how they are compared.
+//! What an agent reports to the leader, which chooses its successor and the executors by it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
-use crate::definition::spec::Executors;
 use crate::definition::{Query, TaskSpec};
-use crate::task::TaskName;
+use crate::ids::TaskName;
 
 /// The result of the health checks that an agent must pass to be the leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +105,14 @@ pub struct CheckFailures {
 }
 
 impl CheckFailures {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Classifies failed checks, given as name and error.
+    pub fn classify<'a>(failed: impl Iterator<Item = (&'a str, &'a str)>, is_limit: fn(&str) -> bool) -> Self {
+        let (limits, others): (Vec<_>, Vec<_>) = failed.partition(|(_, error)| is_limit(error));
+        let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect_set();
+        Self { hit_limit: !limits.is_empty(), other_checks }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
         !self.hit_limit && self.other_checks.is_empty()
     }
 }
@@ -125,62 +130,12 @@ pub struct EligibilityReport {
 
 impl EligibilityReport {
     /// Whether waiting for the agent's runs could take forever.
-    pub(in crate::coordinator) fn runs_hang(&self) -> bool {
+    pub(crate) fn runs_hang(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.runs_hang)
     }
 
     /// Returns the tasks whose runs another member should execute.
-    pub(in crate::coordinator) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
+    pub(crate) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
         self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect_set()
     }
-}
-
-/// How much work a voter could not do as the leader. Lower is better, and the fields are compared in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Shortfall {
-    cannot_decrypt: bool,
-    tasks: usize,
-    sites: usize,
-    fails_check: bool,
-}
-
-/// Returns how much work each voter could not do as the leader, if its eligibility is known. Only tasks that exist are
-/// counted.
-pub(super) fn shortfalls<'a>(
-    reports: impl Iterator<Item = (&'a MemberId, &'a EligibilityReport)>,
-    leader: &MemberId,
-    executors: Executors,
-    exists: impl Fn(&str) -> bool,
-) -> BTreeMap<&'a MemberId, Shortfall> {
-    let known_reports: Vec<_> = reports.filter(|(_, report)| report.eligibility != Eligibility::Unknown).collect();
-    let blocked_lists: Vec<&BlockedTasks> =
-        known_reports.iter().filter_map(|(_, report)| report.blocked.as_ref()).collect();
-    // An older agent would appear to have no blocked tasks, and as the leader it would transfer leadership back.
-    let compares_tasks = blocked_lists.len() == known_reports.len();
-    // A broken module fails on all agents, but some take longer to find that out, or do not prepare at all.
-    let is_prepared_somewhere =
-        |task: &&TaskName| blocked_lists.iter().any(|it| it.has_tried_all && !it.unprepared.contains(*task));
-    let unprepared: BTreeSet<&TaskName> =
-        blocked_lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect_set();
-    let count_blocked = |id: &MemberId, blocked: &BlockedTasks| {
-        let mut tasks: BTreeSet<&TaskName> = blocked.as_leader.iter().collect_set();
-        if executors == Executors::Leader {
-            tasks.extend(&blocked.as_executor);
-            // A follower that has not tried is no better than one that has failed.
-            let is_unproven = !blocked.has_tried_all && id != leader;
-            tasks.extend(unprepared.iter().copied().filter(|task| is_unproven || blocked.unprepared.contains(*task)));
-        }
-        tasks.into_iter().filter(|task| exists(task)).count()
-    };
-    let shortfall = |id: &MemberId, report: &EligibilityReport| {
-        let blocked = report.blocked.as_ref().filter(|_| compares_tasks);
-        let sites = blocked.into_iter().flat_map(|it| &it.unreadable_sites).filter(|(task, _)| exists(task));
-        Shortfall {
-            cannot_decrypt: blocked.is_some_and(|blocked| blocked.cannot_decrypt),
-            tasks: blocked.map_or(0, |blocked| count_blocked(id, blocked)),
-            sites: sites.map(|(_, count)| *count).fold(0, usize::saturating_add),
-            fails_check: report.eligibility == Eligibility::Ineligible,
-        }
-    };
-    known_reports.iter().map(|(id, report)| (*id, shortfall(id, report))).collect_map()
 }

@@ -2,22 +2,24 @@
 
 use std::sync::Arc;
 
-use quorate_base::clock;
-use quorate_cluster::View;
-use quorate_core::health::{
-    CertificateValidity, ClusterHealth, EligibilityGate, ExpectedWork, HealthRecord, MemberReport, Observations,
-    ProblemKind, Shortfalls, WitnessAccess,
-};
 use quorate_proto::identity::AgentRole;
-use quorate_report::health::DependencyChecks;
 use tracing::warn;
 
+use super::{
+    CertificateValidity, ClusterHealth, DependencyChecks, EligibilityGate, ExpectedWork, HealthRecord, MemberReport,
+    Observations, ProblemKind, Shortfalls, WitnessAccess,
+};
+use crate::cluster::View;
+
+/// The released log target of the certificate warning.
+const LOG_TARGET: &str = "quorate_agent::driver::verdict";
+
 /// The current verdict and its inputs. The agent publishes its state for every run, so the verdict is cached.
-pub(super) struct Verdict {
-    pub(super) health: Arc<ClusterHealth>,
-    pub(super) local_report: Arc<MemberReport>,
-    /// Why the readiness check `eligible` fails.
-    pub(super) ineligible_reason: Option<String>,
+#[derive(Debug)]
+pub struct HealthVerdict {
+    health: Arc<ClusterHealth>,
+    local_report: Arc<MemberReport>,
+    ineligible_reason: Option<String>,
     gate: EligibilityGate,
     record: Arc<HealthRecord>,
     shortfalls: Option<Shortfalls>,
@@ -29,8 +31,9 @@ pub(super) struct Verdict {
     derived_from: Option<(u64, Option<&'static str>)>,
 }
 
-impl Verdict {
-    pub(super) fn new(view: &View, role: AgentRole) -> Self {
+impl HealthVerdict {
+    /// Creates the verdict from the first view of a process.
+    pub fn new(view: &View, role: AgentRole) -> Self {
         Self {
             health: Arc::default(),
             local_report: Arc::default(),
@@ -47,32 +50,49 @@ impl Verdict {
         }
     }
 
-    pub(super) fn set_record(&mut self, record: Arc<HealthRecord>) {
+    /// Returns the cluster's health as of the last [`Self::update`].
+    pub fn health(&self) -> &Arc<ClusterHealth> {
+        &self.health
+    }
+
+    /// Returns this agent's contribution to the cluster's health.
+    pub fn local_report(&self) -> &Arc<MemberReport> {
+        &self.local_report
+    }
+
+    /// Returns why the readiness check `eligible` fails.
+    pub fn ineligible_reason(&self) -> Option<&str> {
+        self.ineligible_reason.as_deref()
+    }
+
+    /// Records the members' reports as the leader published them.
+    pub fn set_record(&mut self, record: Arc<HealthRecord>) {
         (self.record, self.derived_from) = (record, None);
     }
 
-    pub(super) fn set_findings(&mut self, findings: &DependencyChecks) {
-        self.expected_work = findings.scope.as_ref().map(|scope| scope.expected_work()).unwrap_or_default();
-        self.observations.clone_from(&findings.observations);
+    /// Records the latest results of this agent's checks.
+    pub fn set_findings(&mut self, findings: &DependencyChecks) {
+        self.expected_work = findings.expected_work();
+        self.observations.clone_from(findings.observations());
         self.unintended_shortfalls = findings.unintended_shortfalls();
         (self.shortfalls, self.derived_from) = (findings.shortfalls(), None);
     }
 
-    /// Checks the API certificate against the clock. Returns whether the verdict changes.
-    pub(super) fn set_certificate(&mut self, validity: Option<CertificateValidity>) -> bool {
-        let expiry = validity.filter(|it| it.is_expiring(clock::utc().timestamp())).map(|it| it.not_after);
+    /// Checks the API certificate against the time in Unix seconds. Returns whether the verdict changes.
+    pub fn set_certificate(&mut self, validity: Option<CertificateValidity>, now: i64) -> bool {
+        let expiry = validity.filter(|it| it.is_expiring(now)).map(|it| it.not_after);
         let is_changed = std::mem::replace(&mut self.expiring_certificate, expiry) != expiry;
         self.derived_from = self.derived_from.filter(|_| !is_changed);
         is_changed
     }
 
     /// Records that this agent has passed all readiness checks.
-    pub(super) fn mark_ready(&mut self) {
+    pub fn mark_ready(&mut self) {
         self.gate = EligibilityGate::Open;
     }
 
     /// Brings the verdict up to date. Returns whether it changed.
-    pub(super) fn update(&mut self, view: &View, storage_failure: Option<&'static str>) -> bool {
+    pub fn update(&mut self, view: &View, storage_failure: Option<&'static str>) -> bool {
         if self.derived_from.replace((view.index, storage_failure)) == self.derived_from {
             return false;
         }
@@ -89,7 +109,7 @@ impl Verdict {
         self.local_report = Arc::new(report);
         let certificates = health.problems.iter().filter(|problem| problem.kind == ProblemKind::Certificate);
         for problem in certificates.filter(|problem| !self.health.problems.contains(problem)) {
-            warn!("{}: renew it before it expires; no restart is needed", problem.text);
+            warn!(target: LOG_TARGET, "{}: renew it before it expires; no restart is needed", problem.text);
         }
         let is_changed = *self.health != health;
         if is_changed {

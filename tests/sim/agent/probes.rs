@@ -1,0 +1,196 @@
+//! Supplies the results of the dependency checks and moves the reports, as `agent::driver::probes` does. What follows
+//! from them is decided by `core::health`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::cluster::{DiskFault, View};
+use quorate_core::definition::TaskSpec;
+use quorate_core::health::{
+    CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, EligibilityReport, HealthRecord,
+    HealthVerdict, MemberReport, PolledMember, TaskScope,
+};
+use quorate_core::records::HEALTH;
+use quorate_proto::Epoch;
+use quorate_proto::identity::AgentRole;
+
+use super::health::Defect;
+use super::scenario::{self, MS, SECOND};
+use super::world::{ProcessId, World};
+
+/// The error of a check that hits a connection limit.
+const AT_LIMIT: &str = "too many connections";
+
+/// What one process knows about its own health and its cluster's.
+pub(super) struct Probes {
+    checks: DependencyChecks,
+    verdict: HealthVerdict,
+    record: Arc<HealthRecord>,
+    /// The epoch in which this process loaded the record as the leader.
+    record_epoch: Option<Epoch>,
+    pub(super) disk_fault: Option<DiskFault>,
+    is_ready: bool,
+}
+
+impl Probes {
+    pub(super) fn new(view: &View, delegates_runs: bool) -> Self {
+        Self {
+            checks: DependencyChecks::new(delegates_runs),
+            verdict: HealthVerdict::new(view, AgentRole::Agent),
+            record: Arc::default(),
+            record_epoch: None,
+            disk_fault: None,
+            is_ready: false,
+        }
+    }
+
+    fn set_record(&mut self, record: HealthRecord) {
+        self.record = Arc::new(record);
+        self.verdict.set_record(self.record.clone());
+    }
+}
+
+impl World {
+    pub(super) fn start_probes(&mut self, life: ProcessId) {
+        let dependencies = self.tasks_of(life).iter().flat_map(dependencies).collect();
+        let checks = &mut self.process(life).unwrap().probes.checks;
+        checks.require(&dependencies);
+        checks.record_tasks(None);
+        self.await_tasks(life);
+        // The agents of a real cluster start at different times.
+        let delay = self.rng.range(MS, 5 * SECOND);
+        self.deliver_after(life, delay, move |world| world.probe(life));
+        self.exchange_reports(life);
+    }
+
+    fn tasks_of(&self, life: ProcessId) -> Vec<TaskSpec> {
+        scenario::files(&self.scenario, self.module, &self.hosts[life.host])
+    }
+
+    fn await_tasks(&mut self, life: ProcessId) {
+        let process = self.process(life).unwrap();
+        if !process.cluster.view().has_current_data() {
+            return self.deliver_after(life, 100 * MS, move |world| world.await_tasks(life));
+        }
+        process.probes.checks.record_tasks(Some(TaskScope::default()));
+        process.probes.verdict.set_findings(&process.probes.checks);
+        self.update_verdict(life);
+    }
+
+    /// Checks all dependencies every five seconds.
+    fn probe(&mut self, life: ProcessId) {
+        self.deliver_after(life, 5 * SECOND, move |world| world.probe(life));
+        let tasks = self.tasks_of(life);
+        for dependency in tasks.iter().flat_map(dependencies).collect::<BTreeSet<_>>() {
+            let outcome = match dependency {
+                Dependency::Consul => self.check_consul(life, &tasks),
+                _ => CheckOutcome::default(),
+            };
+            self.process(life).unwrap().probes.checks.finish_check(dependency, outcome, true);
+        }
+        let probes = &mut self.process(life).unwrap().probes;
+        probes.verdict.set_findings(&probes.checks);
+        self.update_verdict(life);
+    }
+
+    fn check_consul(&self, life: ProcessId, tasks: &[TaskSpec]) -> CheckOutcome {
+        let failure = if self.outages.is_leader_limited && self.leader() == Some(life) {
+            AT_LIMIT
+        } else if self.outages.disconnected.contains(&life.host) {
+            "no response"
+        } else {
+            return CheckOutcome::default();
+        };
+        let mut outcome = CheckOutcome { failure: Some(failure.to_owned()), ..CheckOutcome::default() };
+        for task in tasks {
+            outcome.blocked.add_failed_queries(task, &task.queries().iter().collect::<Vec<_>>());
+        }
+        outcome
+    }
+
+    /// Derives the verdict and the readiness again. Call it when one of their inputs has changed.
+    pub(super) fn update_verdict(&mut self, life: ProcessId) {
+        let defect = self.scenario.defect;
+        let process = self.process(life).unwrap();
+        let (probes, mut view) = (&mut process.probes, process.cluster.view().clone());
+        if defect == Some(Defect::NobodyIsRetired) {
+            view.retired = [].into();
+        }
+        probes.verdict.update(&view, probes.disk_fault.as_ref().map(DiskFault::summary));
+        probes.is_ready = view.leader.is_some()
+            && view.caught_up
+            && view.readiness_obstacle.is_none()
+            && probes.disk_fault.is_none()
+            && probes.verdict.ineligible_reason().is_none();
+        if probes.is_ready {
+            probes.verdict.mark_ready();
+        }
+    }
+
+    /// A leader collects and stores the reports every two seconds. The others read its record every second.
+    fn exchange_reports(&mut self, life: ProcessId) {
+        let stored = self.stored_record(life);
+        let process = self.process(life).unwrap();
+        let epoch = process.lease.map(|lease| lease.epoch());
+        if std::mem::replace(&mut process.probes.record_epoch, epoch) != epoch || epoch.is_none() {
+            process.probes.set_record(stored.clone());
+        }
+        if let Some(epoch) = epoch {
+            let record = self.collect_reports(life);
+            if record != stored && self.scenario.defect != Some(Defect::NothingIsPublished) {
+                self.propose(life, epoch, vec![HEALTH.put("", &record)], Box::new(|_, _| {}));
+            }
+        }
+        self.deliver_after(life, 0, move |world| world.update_verdict(life));
+        let interval = if epoch.is_some() { 2 * SECOND } else { SECOND };
+        self.deliver_after(life, interval, move |world| world.exchange_reports(life));
+    }
+
+    /// Polls the members, and passes their reports to the leader's coordinator. Returns the new record.
+    fn collect_reports(&mut self, leader: ProcessId) -> HealthRecord {
+        let reachable = (0..self.hosts.len()).filter(|host| self.is_connected(leader.host, *host));
+        let round: BTreeMap<_, _> =
+            reachable.filter_map(|host| Some((self.hosts[host].id.clone(), self.poll_member(host)?))).collect();
+        let process = self.process(leader).unwrap();
+        let mut record = HealthRecord::clone(&process.probes.record);
+        let reports = record.add_round(round, process.cluster.view());
+        process.probes.set_record(record.clone());
+        self.with_coordinator(leader, |coordinator, time| coordinator.handle_eligibility_reports(&reports, time));
+        record
+    }
+
+    fn poll_member(&self, host: usize) -> Option<PolledMember> {
+        let process = self.hosts[host].process.as_ref().filter(|process| process.queued_while_stopped.is_none())?;
+        let (Probes { checks, verdict, disk_fault, is_ready, .. }, view) = (&process.probes, process.cluster.view());
+        let is_unavailable = !view.formed || disk_fault.is_some() || process.coordinator.leadership().is_stopping();
+        let failed = checks.results().filter_map(|(check, error)| Some((check.as_str(), error?)));
+        let eligibility = EligibilityReport {
+            eligibility: checks.eligibility(is_unavailable),
+            blocked: Some(checks.blocked_tasks()),
+            failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
+        };
+        let report = MemberReport::clone(verdict.local_report());
+        Some(PolledMember { eligibility: Some(eligibility), report, is_ready: *is_ready })
+    }
+
+    fn stored_record(&self, life: ProcessId) -> HealthRecord {
+        let registers = self.hosts[life.host].process.as_ref().unwrap().cluster.registers();
+        let value = registers.get(HEALTH.register.name).and_then(|(_, value)| value.clone());
+        value.and_then(|value| HEALTH.decode(&self.load(life, value)?)).unwrap_or_default()
+    }
+
+    pub(super) fn health_of(&self, life: ProcessId) -> &ClusterHealth {
+        self.hosts[life.host].process.as_ref().unwrap().probes.verdict.health()
+    }
+
+    pub(super) fn is_ready(&self, host: usize) -> bool {
+        self.hosts[host].process.as_ref().is_some_and(|process| process.probes.is_ready)
+    }
+}
+
+fn dependencies(task: &TaskSpec) -> Vec<Dependency> {
+    let mut dependencies = Vec::from(Dependency::MACHINE);
+    dependencies.extend(task.queries().iter().map(|query| Dependency::for_source(&query.source())));
+    dependencies.extend(task.module().map(|_| Dependency::Terraform));
+    dependencies
+}
