@@ -4,13 +4,14 @@
 //! - `ALL_PROXY` is used only for servers that are not directly reachable, which [`send`] detects.
 //! - Redirects from HTTPS to HTTP are rejected.
 //! - A TLS server name never changes where a connection goes ([`Route`]).
-//! - Host names are resolved for each new connection.
+//! - Host names are resolved for each new connection. A [`Route`] tries silent addresses last ([`resolver`]).
 //! - Renewed certificates take effect without a restart ([`RenewingClient`]).
 //! - Error messages include the proxy, if one was used.
 
 mod proxy;
 mod reachability;
 mod renewing;
+mod resolver;
 mod route;
 mod tunnel;
 
@@ -25,6 +26,8 @@ use tower::util::MapErrLayer;
 use self::proxy::{Proxies, Proxy};
 use self::reachability::Reachability;
 pub use self::renewing::{RenewingClient, SetupError};
+use self::resolver::PendingRequest;
+pub use self::resolver::timeout_after_lookup;
 pub use self::route::{Route, RouteError};
 use self::tunnel::Tunnels;
 use crate::runtime;
@@ -53,11 +56,11 @@ impl Route {
             let route = Arc::clone(&route);
             move |url: &Url| route.destination(url).unwrap_or_else(|| url.clone())
         };
-        let mut builder = base_builder(tls, destination);
+        let mut builder = base_builder(tls, destination).dns_resolver(Arc::clone(&route));
         if self.alias().is_some() {
             let tunnels = Arc::clone(&tunnels);
             let explain = MapErrLayer::new(move |error| tunnels.explain(error));
-            builder = builder.dns_resolver(Arc::clone(&route)).connector_layer(explain);
+            builder = builder.connector_layer(explain);
         }
         builder.proxy(reqwest::Proxy::custom(move |url| match route.destination(url) {
             Some(server) => Some(tunnels.open(route.proxy_for(&server)?.connector_url(), server)),
@@ -67,7 +70,11 @@ impl Route {
 
     /// Sends a request that was built with this route's client.
     pub async fn send(&self, request: RequestBuilder) -> reqwest::Result<Response> {
-        if self.proxy.is_some() { request.send().await } else { send_to(Some(&self.server), request).await }
+        let pending = PendingRequest(Some(&self.server));
+        let response =
+            if self.proxy.is_some() { request.send().await } else { send_to(Some(&self.server), request).await }?;
+        pending.record_response();
+        Ok(response)
     }
 
     /// Returns an error message suffix that identifies this route's proxy. Empty if no proxy is used.

@@ -52,6 +52,7 @@ mod requests;
 mod revisions;
 mod rollout;
 mod sick;
+mod silent_servers;
 mod snapshot;
 mod standby;
 mod state;

@@ -72,7 +72,12 @@ impl Consul {
             "performance": {"raft_multiplier": 1}, "data_dir": dir.path().join("data"),
             "disable_update_check": true, "log_level": "WARN",
         });
-        config.as_object_mut().unwrap().extend(extra_config.as_object().unwrap().clone());
+        for (key, value) in extra_config.as_object().unwrap().clone() {
+            match (&mut config[key], value) {
+                (Value::Object(defaults), Value::Object(overrides)) => defaults.extend(overrides),
+                (default, value) => *default = value,
+            }
+        }
         let file = dir.path().join("config.json");
         std::fs::write(&file, config.to_string()).unwrap();
         let mut command = isolated(binary());

@@ -10,6 +10,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::pki_types::ServerName;
 
 use super::proxy::{Proxy, parse_ip};
+use super::resolver;
 use crate::tls::ExpectedAddress;
 
 /// How to reach one server: its address, its TLS server name and its proxy.
@@ -95,10 +96,15 @@ impl Route {
 impl Resolve for Route {
     fn resolve(&self, name: Name) -> Resolving {
         let host = if self.is_alias(name.as_str()) { self.host() } else { name.as_str() }.to_owned();
+        let is_direct = host == self.host() && self.proxy_for(&self.server).is_none();
+        let server = is_direct.then(|| self.server.clone());
         Box::pin(async move {
             // The connection takes its port from the URL.
-            let addresses = tokio::net::lookup_host((host, 0)).await?;
-            Ok(Box::new(addresses) as Addrs)
+            let mut addresses = resolver::lookup(&host).await?;
+            if let Some(server) = server {
+                resolver::put_silent_last(&mut addresses, &server).await;
+            }
+            Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }
 }

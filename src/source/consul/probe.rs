@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use quorate_base::http_client::timeout_after_lookup;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Query;
 use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::task::SeenNames;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::acl::{self, Permission};
 use super::client::Client;
@@ -113,7 +114,7 @@ async fn with_timeout<T>(
     time_limit: Duration,
     check: impl Future<Output = Result<T, ConsulError>>,
 ) -> Result<T, ConsulError> {
-    timeout(time_limit, check).await.unwrap_or(Err(ConsulError::Timeout(time_limit)))
+    timeout_after_lookup(time_limit, check).await.unwrap_or(Err(ConsulError::Timeout(time_limit)))
 }
 
 /// Checks that a datacenter responds within `time_limit` and has a leader.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::health::{CheckOutcome, CheckedTarget, Dependency, TargetChecks};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::observations::SharedObservations;
@@ -19,6 +20,8 @@ use super::requirements::Requirements;
 use super::{PROBE_INTERVAL, Probe};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A lookup takes much longer if the first name server is silent. After this time, a round uses the previous result.
+const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 /// A task change starts a round early. It skips the devices that were checked within this time, because
 /// [`TargetChecks`] counts on the time between failures.
 const SPACING: Duration = PROBE_INTERVAL.saturating_sub(Duration::from_millis(500));
@@ -35,7 +38,14 @@ pub(super) struct TargetProbe {
 #[derive(Default)]
 struct Device {
     checked_at: Option<Instant>,
+    /// A name lookup that outlasted an earlier round.
+    lookup: Option<JoinHandle<Addresses>>,
+    /// The result of the last lookup that finished.
+    addresses: Option<Addresses>,
 }
+
+/// The IP addresses of a device, or why there are none.
+type Addresses = Result<Vec<SocketAddr>, String>;
 
 impl TargetProbe {
     pub(super) fn new(observations: SharedObservations) -> Self {
@@ -57,7 +67,7 @@ impl Probe for TargetProbe {
         let peers = self.observations.of_peers();
         for (target, result) in self.devices.keys().zip(results) {
             if let Some(result) = result {
-                self.checks.record(target, result.err().map(|error| error.to_string()).as_deref(), &peers);
+                self.checks.record(target, result.err().as_deref(), &peers);
             }
         }
         self.observations.findings.send_if_modified(|findings| findings.observe_targets(self.checks.observations()));
@@ -66,33 +76,37 @@ impl Probe for TargetProbe {
 }
 
 impl Device {
-    /// Connects to the device, unless it was just checked.
-    async fn check(&mut self, address: &str) -> Option<io::Result<()>> {
+    /// Connects to the device, unless it was just checked or its first lookup is still in progress.
+    async fn check(&mut self, address: &str) -> Option<Result<(), String>> {
         if self.checked_at.is_some_and(|at| at.elapsed() < SPACING) {
             return None;
         }
         self.checked_at = Some(Instant::now());
-        Some(timeout(CONNECT_TIMEOUT, connect(address)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())))
+        let lookup = self.lookup.get_or_insert_with(|| runtime::spawn(resolve(address.to_owned())));
+        if let Ok(result) = timeout(LOOKUP_WAIT, lookup).await {
+            (self.lookup, self.addresses) = (None, result.ok());
+        }
+        Some(match self.addresses.as_ref()? {
+            Ok(addresses) => connect(addresses).await.map_err(|error| error.to_string()),
+            Err(error) => Err(error.clone()),
+        })
     }
 }
 
-/// Connects to any IP address of `host:port`, and closes the connection.
-async fn connect(address: &str) -> io::Result<()> {
-    let addrs = resolve(address).await?;
-    if addrs.is_empty() {
+/// Connects to any of these addresses, and closes the connection.
+async fn connect(addresses: &[SocketAddr]) -> io::Result<()> {
+    if addresses.is_empty() {
         return Err(io::Error::other("the name has no address"));
     }
-    select_ok(addrs.into_iter().map(|addr| Box::pin(TcpStream::connect(addr)))).await.map(drop)
+    let attempts = select_ok(addresses.iter().map(|address| Box::pin(TcpStream::connect(address))));
+    timeout(CONNECT_TIMEOUT, attempts).await.map_err(|_| io::ErrorKind::TimedOut)?.map(drop)
 }
 
-async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(addr) = address.parse() {
-        return Ok(vec![addr]);
+/// Returns the IP addresses of `host:port`.
+async fn resolve(address: String) -> Addresses {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
     }
-    let (permit, address) = (LOOKUPS.acquire().await, address.to_owned());
-    let lookup = move || {
-        let _permit = permit;
-        address.to_socket_addrs().map(Iterator::collect)
-    };
-    runtime::spawn_blocking(lookup).await?
+    let _permit = LOOKUPS.acquire().await;
+    tokio::net::lookup_host(address).await.map(Iterator::collect).map_err(|error| error.to_string())
 }

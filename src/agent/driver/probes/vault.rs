@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::http_client::timeout_after_lookup;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::health::{CheckOutcome, Dependency};
 use quorate_core::task::TaskName;
 use quorate_run::runner::Runner;
 use quorate_source::vault;
 use quorate_terraform::template::{self, Lookup, RenderError, TextLocation};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::dependencies::block_dependent_tasks;
 use super::observations::SharedObservations;
@@ -52,7 +53,8 @@ impl VaultProbe {
     async fn check_permissions(&mut self, requirements: &Requirements) -> Result<CheckOutcome, String> {
         let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
         let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
-        let Ok(response) = timeout(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await else {
+        let Some(response) = timeout_after_lookup(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await
+        else {
             return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
         };
         let denied = response.map_err(|error| error.to_string())?;
