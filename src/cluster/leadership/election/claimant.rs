@@ -25,6 +25,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::claim::{ClaimOutcome, Claiming, Grant};
 use super::pre_claim::PreClaiming;
+use super::succession::is_more_eligible;
 use super::window::with_clock_margin;
 use super::{Election, Role};
 use crate::Now;
@@ -346,15 +347,16 @@ impl Election {
         node.outputs.event(Event::ClaimAbandoned { epoch: abandoned_epoch, reason });
     }
 
-    /// Defers to a lower ID whose pre-claim would be granted. This happens only once per epoch, so that a member that
-    /// can send but not receive cannot block others forever.
+    /// Defers to a lower ID or a more eligible voter whose pre-claim would be granted. This happens only once per epoch,
+    /// so that a member that can send but not receive cannot block others forever.
     pub(crate) fn defer_to(&mut self, node: &Node, competitor: &MemberId, epoch: Epoch, now: Now) {
         let is_competing = match &self.role {
             Role::PreClaiming(pre_claim) => pre_claim.epoch <= epoch,
             Role::Follower => true,
             Role::Claiming(_) | Role::Leading(_) => false,
         };
-        if *competitor < node.me.id && is_competing && self.succession.deferred_epoch < epoch {
+        let is_preferred = *competitor < node.me.id || is_more_eligible(node, competitor);
+        if is_preferred && is_competing && self.succession.deferred_epoch < epoch {
             self.succession.deferred_epoch = epoch;
             self.role = Role::Follower;
             self.succession.defer_to(node, competitor.clone(), now);

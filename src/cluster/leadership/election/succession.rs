@@ -14,7 +14,7 @@ use crate::collections::Sort as _;
 use crate::leadership::node::Node;
 use crate::leadership::node::peer::is_live;
 use crate::leadership::registers::INELIGIBLE_PREFIX;
-use crate::leadership::{Peer, Rule, version, witness};
+use crate::leadership::{DISK_TIMEOUT, Peer, Rule, version, witness};
 use crate::member::MemberState;
 use crate::settings::LeadershipMode;
 
@@ -157,8 +157,8 @@ impl Succession {
         };
         let deferred_until = match &self.designated_successor {
             Some((id, _)) if *id == node.me.id => return Some(earliest),
-            Some((_, until)) => *until,
-            None => Duration::ZERO,
+            Some((id, until)) if node.peers.get(id).is_none_or(|peer| is_live(peer.state)) => *until,
+            _ => Duration::ZERO,
         };
         Some((earliest + rank_delay).max(deferred_until))
     }
@@ -253,9 +253,11 @@ impl Succession {
         });
     }
 
-    /// Defers to another agent that is about to claim, for longer than a claim takes.
+    /// Defers to another agent that is about to claim, for longer than a claim takes. An ineligible voter allows an
+    /// eligible one a slow disk, or it would win every election and never get the tasks to run.
     pub(crate) fn defer_to(&mut self, node: &Node, successor: MemberId, now: Now) {
-        self.designated_successor = Some((successor, now.mono + node.timing.renew * 2 + node.disk.write_allowance()));
+        let allowance = if is_more_eligible(node, &successor) { DISK_TIMEOUT } else { node.disk.write_allowance() };
+        self.designated_successor = Some((successor, now.mono + node.timing.renew * 2 + allowance));
     }
 
     /// Tracks lease expiry, and records members that failed as leaders although they are alive or only suspected. Like
@@ -318,6 +320,11 @@ fn candidates_except(node: &Node, is_excluded: impl Fn(&MemberId) -> bool) -> Ve
     ids.retain(|id| is_candidate(id));
     ids.stable_sort_by_key(|id| (node.assessment.isolated.contains(*id), is_ineligible(node, id), *id));
     ids
+}
+
+/// Whether this agent is marked as ineligible, and another voter is not.
+pub(super) fn is_more_eligible(node: &Node, other: &MemberId) -> bool {
+    is_ineligible(node, &node.me.id) && !is_ineligible(node, other)
 }
 
 /// Whether a leader has marked this voter as ineligible. Always `false` in `alive` mode, where agents may have
