@@ -15,8 +15,8 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::health::{
-    BlockedTasks, CheckFailures, Eligibility, EligibilityReport, MemberReport, PolledMember, Shortfalls, StandbyReport,
-    TaskScope,
+    BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, MemberReport, PolledMember, Shortfalls,
+    StandbyReport, TaskScope,
 };
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
@@ -72,6 +72,9 @@ pub struct MemberHealth {
     /// Whether the agent's disk finishes its writes, but slowly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slow_disk: bool,
+    /// Whether the agent, as the leader, passes over voters with [`Drawbacks`]. Older agents omit this.
+    #[serde(default)]
+    pub breaks_ties: bool,
     /// The binary's commit. Absent if unknown, or on older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -107,7 +110,7 @@ pub struct MemberHealth {
 impl MemberHealth {
     /// Returns what the leader needs from a member's response.
     fn into_polled(self, role: AgentRole, delegates_runs: bool) -> PolledMember {
-        let Self { eligibility, blocked, failed_checks, report, fails_readiness, .. } = self;
+        let Self { eligibility, blocked, failed_checks, report, fails_readiness, slow_disk, breaks_ties, .. } = self;
         let report = report.unwrap_or_else(|| {
             let shortfalls =
                 blocked.as_ref().filter(|_| eligibility != Eligibility::Unknown).map(|blocked| Shortfalls {
@@ -118,7 +121,9 @@ impl MemberHealth {
         });
         let failed_checks = failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str()));
         let failures = CheckFailures::classify(failed_checks, |error| Limit::from_error(error).is_some());
-        let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures });
+        let drawbacks = breaks_ties.then(|| Drawbacks { has_slow_disk: slow_disk, ..Drawbacks::default() });
+        let eligibility =
+            (role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures, drawbacks });
         PolledMember { eligibility, report, is_ready: !fails_readiness }
     }
 }
@@ -217,6 +222,7 @@ impl MemberHealthService {
             certificate_expiry: self.metrics.api_certificate().map(|validity| validity.not_after),
             registration_warning: self.registration_warning.borrow().clone(),
             slow_disk: self.views.borrow().has_slow_disk,
+            breaks_ties: true,
             commit: quorate_base::build_commit::current().map(str::to_owned),
             health_report: self.health_report.borrow().clone(),
         }

@@ -81,7 +81,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
@@ -274,8 +273,8 @@ impl Coordinator {
     /// the leader.
     pub fn handle_eligibility_reports(&mut self, reports: &BTreeMap<MemberId, EligibilityReport>, time: Time) {
         self.state.time = time;
-        let ineligible = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
-        self.state.tasks.executors().set_ineligible(ineligible.collect_map(), time.moment());
+        let ineligible = eligibility::tasks_to_place_elsewhere(reports, &self.state.registry);
+        self.state.tasks.executors().set_ineligible(ineligible, time.moment());
         for (member, _) in reports.iter().filter(|(_, report)| report.runs_hang()) {
             self.delegator.withdraw_hung_runs(member, &mut self.runs, &mut self.state);
         }
@@ -597,6 +596,7 @@ impl Coordinator {
 
     /// Passes the scheduler's decisions to the other components, and proposes all queued writes.
     fn advance(&mut self) {
+        self.leadership.break_tie(&self.runs, &mut self.state);
         loop {
             self.drain_tasks();
             if self.recovery.close_exited(&mut self.state) {

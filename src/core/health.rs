@@ -29,7 +29,7 @@ use quorate_proto::identity::AgentRole;
 
 pub use self::checks::{CheckOutcome, DependencyChecks, StandbyReport};
 pub use self::dependency::Dependency;
-pub use self::eligibility::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
+pub use self::eligibility::{BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport};
 pub use self::problem::{Problem, ProblemKind};
 pub use self::readiness::{EligibilityGate, ExpectedWork};
 pub use self::record::{HealthRecord, PolledMember};

@@ -161,6 +161,17 @@ fn disks_that_are_slower_than_the_lease_keep_and_elect_a_leader() {
 }
 
 #[test]
+fn a_leader_with_the_only_slow_disk_gives_way_while_the_cluster_stays_healthy() {
+    let cluster = Fixture::start("", [None; 3]);
+    let _fault = cluster.inject(0, None, "fsync,fdatasync:delay_enter=1s");
+    assert_eq!(cluster.apply("slowly"), 0);
+    until("a2 leads", || cluster.get(2, "/status/cluster")["leader"] == "a2");
+    cluster.site[0].wait_log("this agent has a slow disk, so a2 is the better leader");
+    assert_eq!(cluster.apply("quickly"), 1);
+    cluster.wait_health(1, "healthy", 1, "");
+}
+
+#[test]
 fn a_leader_that_cannot_start_a_process_gives_its_tasks_away() {
     let cluster = Fixture::start("", [None; 3]);
     let _fault = cluster.inject(0, None, "/^(clone3?|v?fork)$:error=EAGAIN");
@@ -309,6 +320,15 @@ fn leadership_moves_away_from_an_agent_that_cannot_reach_the_device_and_a_rollou
     assert_eq!(cluster.apply("second"), 1);
     cluster.wait_health(1, "degraded", 0, "a1 cannot reach a device");
     cluster.wait_status(1, "cannot connect to target \"fw\"");
+
+    listeners[1] = None;
+    cluster.wait_health(1, "healthy", 1, "");
+    // Without its broken route, a1 would be eligible after ten seconds and lead again.
+    thread::sleep(std::time::Duration::from_secs(20));
+    assert_eq!(cluster.apply("during-the-outage"), 1);
+    fs::remove_file(cluster.site[0].dir.join("no-route")).unwrap();
+    let _devices = ports.map(|port| TcpListener::bind(("127.0.0.1", port.unwrap())).unwrap());
+    until("a1 leads again", || cluster.get(2, "/status/cluster")["leader"] == "a1");
 }
 
 #[test]

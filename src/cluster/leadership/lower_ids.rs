@@ -15,7 +15,7 @@ use crate::member::MemberState;
 
 /// How many members are explained, so that the text fits a datagram.
 const EXPLAINED_MAX: usize = 2;
-const INELIGIBLE: &str = "is not eligible to run the tasks";
+const INELIGIBLE: &str = "is not eligible to run the tasks, or has a slow disk or a broken route";
 const CANNOT_REPLICATE: &str = "cannot replicate";
 
 /// Explains why live members with lower IDs are not the leader, or returns `None` if there are none. Only the leader

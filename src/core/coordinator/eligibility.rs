@@ -7,12 +7,13 @@
 //!
 //! Voters are ranked on a single scale, and leadership only moves up that scale. A fault that all voters share
 //! therefore neither causes nor prevents a transfer. Leadership could only rotate if being the leader causes the fault,
-//! and `rotation` prevents that.
+//! and `rotation` prevents that. Among the best voters, `ties` chooses one when that interrupts no run.
 //!
 //! No safety rule depends on this module.
 
 mod rotation;
 mod shortfall;
+mod ties;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,12 +25,15 @@ use tracing::warn;
 
 use self::rotation::Rotation;
 use self::shortfall::{Shortfall, shortfalls};
+use self::ties::Ties;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Executors;
-use crate::health::{Eligibility, EligibilityReport};
+use crate::health::{Drawbacks, Eligibility, EligibilityReport};
 use crate::records::Resignations;
+use crate::registry::TaskRegistry;
+use crate::task::TaskName;
 
 /// How long one voter must be eligible while another is not before the leader acts. Agents detect the start and end of
 /// a shared outage at different times, but within this interval.
@@ -91,6 +95,7 @@ pub(super) struct EligibilityTracker {
     /// When this process cleared each voter's ineligible flag, across all its leadership terms.
     recoveries: Vec<(MemberId, Duration)>,
     rotation: Rotation,
+    ties: Ties,
     /// Whether this leader has logged that it keeps leadership despite its fault.
     has_warned_no_successor: bool,
 }
@@ -149,6 +154,8 @@ impl EligibilityTracker {
         let shortfalls = shortfalls(voter_reports, &view.observer, executors, task_exists);
         let local_report = reports.get(&view.observer).cloned().unwrap_or_default();
         let best = self.best_voters(&shortfalls, local_report, &view.observer, now);
+        let tied = reports.iter().filter(|(id, _)| best.contains(*id) && view.can_replicate(id)).collect_map();
+        self.ties.record_reports(&tied, &self.flagged_ineligible, executors, view, now);
         for id in live_ids {
             let eligibility = reports.get(id).map(|report| report.eligibility).unwrap_or_default();
             let rank = match shortfalls.get(id) {
@@ -193,9 +200,14 @@ impl EligibilityTracker {
         let is_unranked = !self.voters.is_empty() && !self.voters.contains_key(member);
         match voter.rank {
             Rank::Outranked => true,
-            Rank::Best => voter.eligibility == Eligibility::Ineligible,
+            Rank::Best => voter.eligibility == Eligibility::Ineligible || self.drawback(member).is_some(),
             Rank::Unknown => (is_unranked || self.requires_reports(view)) && view.version.allows(Feature::Eligibility),
         }
+    }
+
+    /// Returns why another voter that can do the same work is the better leader, as a phrase that follows the name.
+    pub(super) fn drawback(&self, member: &MemberId) -> Option<&'static str> {
+        self.ties.drawback(member)
     }
 
     /// Whether a missing report counts against a voter, which is the case if the tasks need a source, Vault or
@@ -220,7 +232,45 @@ impl EligibilityTracker {
         // Skip this until all agents support it: an older leader would transfer leadership back to an ineligible voter.
         if self.voters.contains_key(&view.observer) && view.version.allows(Feature::Eligibility) {
             flagged = self.next_ineligible_voters(view, now);
-            successor = self.choose_successor(&view.observer, &mut flagged, now);
+            successor = self.choose_successor(&view.observer, &flagged, now);
+        }
+        self.apply(flagged, successor, view, now)
+    }
+
+    /// Returns a leadership transfer if this leader has lost a tie. Call it when that interrupts no run. `avoided` is
+    /// the member that an operator asked to step down.
+    pub(super) fn break_tie(
+        &mut self,
+        avoided: Option<&MemberId>,
+        view: &View,
+        now: Duration,
+    ) -> Vec<EligibilityDecision> {
+        if self.is_transferring
+            || !self.ties.has_lost(&view.observer, now)
+            || !view.version.allows(Feature::Eligibility)
+        {
+            return Vec::new();
+        }
+        let is_better =
+            |id: &&MemberId| self.ties.is_winner(id) && !self.is_flagged_ineligible(id) && Some(*id) != avoided;
+        let Some(successor) = self.stable_best_voters(now).map(|(id, _)| id).find(is_better).cloned() else {
+            return Vec::new();
+        };
+        self.apply(self.flagged_ineligible.clone(), Some(successor), view, now)
+    }
+
+    /// Replaces the ineligible flags, and changes them to make a successor the first candidate.
+    fn apply(
+        &mut self,
+        mut flagged: BTreeSet<MemberId>,
+        successor: Option<MemberId>,
+        view: &View,
+        now: Duration,
+    ) -> Vec<EligibilityDecision> {
+        if let Some(successor) = &successor {
+            let passed_over = self.voters.iter().filter(|(id, it)| *id < successor || it.rank == Rank::Outranked);
+            flagged.extend(passed_over.map(|(id, _)| id).chain([&view.observer]).cloned());
+            flagged.remove(successor);
         }
         let removed: Vec<MemberId> = self.flagged_ineligible.difference(&flagged).cloned().collect();
         self.recoveries.extend(removed.iter().map(|member| (member.clone(), now)));
@@ -263,33 +313,64 @@ impl EligibilityTracker {
         let recoveries = self.recoveries.iter().filter(|(id, _)| id == member).count().min(DOUBLINGS_MAX);
         let recovery_delay = if member == me { Duration::ZERO } else { STABILIZATION_PERIOD * (1 << recoveries) };
         let voter = self.voter(member);
-        voter.eligibility != Eligibility::Ineligible && voter.has_had_rank_for(Rank::Best, recovery_delay, now)
+        voter.eligibility != Eligibility::Ineligible
+            && voter.has_had_rank_for(Rank::Best, recovery_delay, now)
+            && (self.ties.is_unbeaten_for(member, recovery_delay, now) || self.is_best_fallback(member, me))
     }
 
-    /// Returns the voters to flag as ineligible: those that have not recovered, plus followers that are now outranked
-    /// or not reporting. A voter that is down stays flagged.
+    /// Whether flagging a voter for a lost tie would let one that can do less work take over when this leader fails.
+    fn is_best_fallback(&self, member: &MemberId, me: &MemberId) -> bool {
+        let is_worse = |(id, it): (&MemberId, &VoterRanking)| it.rank != Rank::Best && self.is_flagged_ineligible(id);
+        self.voters.range::<MemberId, _>(..member).any(is_worse)
+            && !self.voters.keys().any(|id| id != me && self.ties.is_winner(id))
+    }
+
+    /// Returns the voters to flag as ineligible: those that have not recovered, plus followers that are now outranked,
+    /// are not reporting or have lost a tie. A voter that is down stays flagged.
     fn next_ineligible_voters(&self, view: &View, now: Duration) -> BTreeSet<MemberId> {
         let me = &view.observer;
         let is_voter = |member: &MemberId| view.members.iter().any(|it| it.id == *member && it.voter);
         let still_flagged =
             self.flagged_ineligible.iter().filter(|member| is_voter(member) && !self.has_recovered(member, me, now));
         let followers = self.voters.keys().filter(|member| *member != me);
-        let newly_flagged = followers.filter(|member| self.is_outranked(member, now) || self.is_silent(member, now));
+        let newly_flagged = followers.filter(|member| {
+            self.is_outranked(member, now)
+                || self.is_silent(member, now)
+                || self.ties.has_lost(member, now) && !self.is_best_fallback(member, me)
+        });
         still_flagged.chain(newly_flagged).cloned().collect_set()
     }
 
-    /// If this leader is outranked, returns the best voter with the lowest ID, and updates the ineligible flags to make
-    /// it the first candidate.
-    fn choose_successor(&self, me: &MemberId, flagged: &mut BTreeSet<MemberId>, now: Duration) -> Option<MemberId> {
+    /// If this leader is outranked, returns the best voter with the lowest ID.
+    fn choose_successor(&self, me: &MemberId, flagged: &BTreeSet<MemberId>, now: Duration) -> Option<MemberId> {
         if !self.is_outranked(me, now) {
             return None;
         }
-        let best_unflagged = self.voters.iter().find(|(id, voter)| voter.rank == Rank::Best && !flagged.contains(*id));
-        let (successor, _) = best_unflagged.or_else(|| self.stable_best_voters(now).next())?;
-        flagged.extend(self.voters.keys().filter(|id| *id < successor).chain([me]).cloned());
-        flagged.remove(successor);
-        Some(successor.clone())
+        let unflagged = self.voters.iter().filter(|(id, voter)| voter.rank == Rank::Best && !flagged.contains(*id));
+        let candidates = unflagged.chain(self.stable_best_voters(now)).map(|(id, _)| id);
+        candidates.min_by_key(|id| (flagged.contains(*id), self.drawback(id).is_some())).cloned()
     }
+}
+
+/// Returns the tasks that each member should execute only if no other member can, including those on a device to which
+/// its route is still broken.
+pub(super) fn tasks_to_place_elsewhere(
+    reports: &BTreeMap<MemberId, EligibilityReport>,
+    registry: &TaskRegistry,
+) -> BTreeMap<MemberId, BTreeSet<TaskName>> {
+    let tasks_of = |report: &EligibilityReport| {
+        let mut tasks = report.tasks_to_avoid();
+        if let Some(Drawbacks { broken_routes, .. }) =
+            report.drawbacks.as_ref().filter(|it| !it.broken_routes.is_empty())
+        {
+            let uses_route = |name: &TaskName| {
+                registry.revision(name).is_some_and(|it| !it.spec.run.rollout.targets.is_disjoint(broken_routes))
+            };
+            tasks.extend(registry.names().into_iter().filter(uses_route));
+        }
+        tasks
+    };
+    reports.iter().map(|(id, report)| (id.clone(), tasks_of(report))).collect_map()
 }
 
 #[cfg(test)]

@@ -290,31 +290,8 @@ impl LeadershipState {
             Some(own_report) if defers_runs => own_report.tasks_to_avoid(),
             _ => BTreeSet::new(),
         });
-        for decision in state.eligibility.decide(&view, time.now.mono) {
-            match decision {
-                EligibilityDecision::MarkIneligible(member) => {
-                    warn!(%member, "member marked ineligible; other voters take precedence for leadership");
-                    state.recorder.write([INELIGIBLE.put(member.as_str(), &time.wall.timestamp())]);
-                }
-                EligibilityDecision::MarkEligible(member) => {
-                    info!(%member, "member is eligible for leadership again");
-                    state.recorder.write([INELIGIBLE.delete(member.as_str())]);
-                }
-                EligibilityDecision::StoreResignations(record) => {
-                    state.recorder.write([RESIGNATIONS.put(view.observer.as_str(), &record)]);
-                }
-                EligibilityDecision::RemoveResignations(member) => {
-                    state.recorder.write([RESIGNATIONS.delete(member.as_str())]);
-                }
-                EligibilityDecision::TransferLeadership(successor) => {
-                    let reason = format!("this agent cannot run the tasks, and {successor} can");
-                    state.recorder.defer(DeferredAction::Output(Output::Cluster(ClusterCommand::StepDown {
-                        reason,
-                        leaving: false,
-                    })));
-                }
-            }
-        }
+        let decisions = state.eligibility.decide(&view, time.now.mono);
+        carry_out(decisions, state);
         // The waiting lower-ID member may no longer be the first candidate.
         let postponed_transfer = if term.is_postponed { term.postponed.as_ref() } else { None };
         let is_unreported = |member| state.eligibility.requires_reports(&view) && !reports.contains_key(member);
@@ -323,6 +300,25 @@ impl LeadershipState {
         {
             term.is_postponed = false;
             state.emit(Output::Cluster(ClusterCommand::PostponeTransfer(None)));
+        }
+    }
+
+    /// Transfers leadership to a voter that wins a tie with this leader, if no local run is active. Call it before runs
+    /// are started, so that a busy task does not prevent the transfer.
+    pub(super) fn break_tie(&self, runs: &Runs, state: &mut State) {
+        let Some(term) = self.term.as_ref().filter(|term| term.transfer.is_none() && state.is_recovered) else {
+            return;
+        };
+        if state.eligibility.drawback(&state.settings.local_id).is_none() || runs.has_local_attempts() {
+            return;
+        }
+        let now = state.time.now.mono;
+        let stepped_down = term.stepped_down.as_ref().filter(|(_, until)| now < *until).map(|(member, _)| member);
+        let decisions = state.eligibility.break_tie(stepped_down, &state.view, now);
+        if !decisions.is_empty() {
+            // A run that started while the flags are stored would be interrupted.
+            state.tasks.obstacles().begin_transfer();
+            carry_out(decisions, state);
         }
     }
 
@@ -604,6 +600,39 @@ impl LeaderTerm {
             state.emit(Output::Lease(None));
             state.emit(Output::Publish);
             state.emit(Output::Cluster(ClusterCommand::RunsStopped));
+        }
+    }
+}
+
+/// Stores the ineligible flags and resignations, and steps down once they are committed if there is a successor.
+fn carry_out(decisions: Vec<EligibilityDecision>, state: &mut State) {
+    let local_id = &state.settings.local_id;
+    for decision in decisions {
+        match decision {
+            EligibilityDecision::MarkIneligible(member) => {
+                let cause =
+                    state.eligibility.drawback(&member).map(|it| format!(", because it {it}")).unwrap_or_default();
+                warn!(%member, "member marked ineligible{cause}; other voters take precedence for leadership");
+                state.recorder.write([INELIGIBLE.put(member.as_str(), &state.time.wall.timestamp())]);
+            }
+            EligibilityDecision::MarkEligible(member) => {
+                info!(%member, "member is eligible for leadership again");
+                state.recorder.write([INELIGIBLE.delete(member.as_str())]);
+            }
+            EligibilityDecision::StoreResignations(record) => {
+                state.recorder.write([RESIGNATIONS.put(local_id.as_str(), &record)]);
+            }
+            EligibilityDecision::RemoveResignations(member) => {
+                state.recorder.write([RESIGNATIONS.delete(member.as_str())]);
+            }
+            EligibilityDecision::TransferLeadership(successor) => {
+                let reason = match state.eligibility.drawback(local_id) {
+                    Some(drawback) => format!("this agent {drawback}, so {successor} is the better leader"),
+                    None => format!("this agent cannot run the tasks, and {successor} can"),
+                };
+                let command = ClusterCommand::StepDown { reason, leaving: false };
+                state.recorder.defer(DeferredAction::Output(Output::Cluster(command)));
+            }
         }
     }
 }

@@ -278,14 +278,19 @@ impl Runs {
         self.attempts.values().filter(|attempt| attempt.executor.is_none())
     }
 
+    /// Whether a run under this agent's own lease has not exited yet.
+    pub(super) fn has_local_attempts(&self) -> bool {
+        self.local_attempts().next().is_some()
+    }
+
     /// Whether all runs under this agent's own lease have exited and their results are stored.
     pub(super) fn is_locally_idle(&self) -> bool {
-        self.local_attempts().next().is_none() && !self.ending_attempts.iter().any(|ending| ending.is_local)
+        !self.has_local_attempts() && !self.ending_attempts.iter().any(|ending| ending.is_local)
     }
 
     /// Whether this agent executes speculative plans, and no other run.
     pub(super) fn has_only_speculative_runs(&self) -> bool {
-        self.local_attempts().next().is_some()
+        self.has_local_attempts()
             && self.local_attempts().all(|attempt| speculative::is_speculative_name(&attempt.task))
     }
 

@@ -117,6 +117,15 @@ impl CheckFailures {
     }
 }
 
+/// What makes an agent a worse leader, although it keeps the agent from running no task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Drawbacks {
+    /// The targets that the agent has not reached since it alone failed to.
+    pub broken_routes: BTreeSet<String>,
+    /// Whether the agent's disk finishes its writes, but slowly.
+    pub has_slow_disk: bool,
+}
+
 /// An agent's report of its own eligibility.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EligibilityReport {
@@ -126,6 +135,8 @@ pub struct EligibilityReport {
     pub blocked: Option<BlockedTasks>,
     /// Why the agent's checks fail.
     pub failures: CheckFailures,
+    /// What breaks a tie with another voter. `None` if the agent's release breaks no ties.
+    pub drawbacks: Option<Drawbacks>,
 }
 
 impl EligibilityReport {

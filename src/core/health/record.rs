@@ -55,14 +55,18 @@ impl HealthRecord {
         let mut reports = BTreeMap::new();
         for (id, polled) in round {
             self.add_report(&id, polled.report, polled.is_ready);
-            reports.extend(polled.eligibility.map(|report| (id, report)));
+            let Some(mut report) = polled.eligibility else { continue };
+            if let Some((drawbacks, recorded)) = report.drawbacks.as_mut().zip(self.report(&id)) {
+                drawbacks.broken_routes.clone_from(&recorded.observations.broken_routes);
+            }
+            reports.insert(id, report);
         }
         self.follow_view(view);
         reports
     }
 
     /// Records a member's latest report, and whether the member passes all readiness checks.
-    pub(super) fn add_report(&mut self, member: &MemberId, report: MemberReport, is_ready: bool) {
+    pub(super) fn add_report(&mut self, member: &MemberId, mut report: MemberReport, is_ready: bool) {
         let entry = self.members.entry(member.to_string()).or_default();
         if is_ready {
             let tolerated = entry.tolerated.get_or_insert_default();
@@ -71,6 +75,10 @@ impl HealthRecord {
             }
         }
         // Restarting repairs nothing until the checks have passed.
+        let Observations { broken_routes, unreachable_targets, .. } = &mut report.observations;
+        let previous_routes = std::mem::take(&mut entry.report.observations.broken_routes).into_iter();
+        broken_routes
+            .extend(previous_routes.filter(|it| report.shortfalls.is_none() || unreachable_targets.contains(it)));
         let placement = if report.shortfalls.is_some() { report.placement } else { entry.report.placement };
         let shortfalls = report.shortfalls.or(entry.report.shortfalls.take());
         entry.report = MemberReport { shortfalls, placement, ..report };

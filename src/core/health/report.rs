@@ -37,6 +37,10 @@ pub struct Observations {
     pub reached_targets: BTreeSet<String>,
     /// The targets whose checks keep failing.
     pub unreachable_targets: BTreeSet<String>,
+    /// The targets that the agent cannot reach although another agent can. In the [`super::HealthRecord`], a target
+    /// stays here until the agent connects, even if its device goes down for everyone or the agent restarts.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub broken_routes: BTreeSet<String>,
     /// The tasks that use a Vault secret that could not be read.
     pub tasks_without_secret: BTreeSet<TaskName>,
 }

@@ -60,6 +60,7 @@ impl TargetChecks {
         Observations {
             reached_targets: names(|it| it.is_reachable() == Some(true)),
             unreachable_targets: names(|it| it.is_reachable() == Some(false)),
+            broken_routes: names(DeviceChecks::is_shortfall),
             ..Observations::default()
         }
     }

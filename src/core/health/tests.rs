@@ -168,6 +168,27 @@ fn a_placed_executor_is_exempt_unless_all_voters_have_its_tasks() {
     }
 }
 
+#[test]
+fn a_broken_route_is_remembered_until_the_agent_connects_or_stops_checking() {
+    let fw = || BTreeSet::from(["fw".to_owned()]);
+    let observed = |observations| MemberReport { observations, ..report("") };
+    let down = Observations { unreachable_targets: fw(), ..Observations::default() };
+    for end in [Observations { reached_targets: fw(), ..Observations::default() }, Observations::default()] {
+        let Sample { view, mut record } = Sample::new(&["", "", ""]);
+        let mut is_broken_after = |report| {
+            let eligibility =
+                EligibilityReport { drawbacks: Some(Drawbacks::default()), ..EligibilityReport::default() };
+            let round = [(id(1), PolledMember { eligibility: Some(eligibility), report, is_ready: true })].into();
+            record.add_round(round, &view)[&id(1)].drawbacks.as_ref().unwrap().broken_routes == fw()
+        };
+        assert!(!is_broken_after(observed(down.clone())));
+        assert!(is_broken_after(observed(Observations { broken_routes: fw(), ..down.clone() })));
+        assert!(is_broken_after(observed(down.clone())), "the device went down for everyone");
+        assert!(is_broken_after(MemberReport::default()) && is_broken_after(observed(down.clone())), "a restart");
+        assert!(!is_broken_after(observed(end)) && !is_broken_after(observed(down.clone())));
+    }
+}
+
 /// A cluster as its leader `a1` sees it.
 struct Sample {
     view: View,

@@ -167,6 +167,7 @@ impl World {
         let eligibility = EligibilityReport {
             eligibility: checks.eligibility(is_unavailable),
             blocked: Some(checks.blocked_tasks()),
+            drawbacks: None,
             failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
         };
         let report = MemberReport::clone(verdict.local_report());

@@ -21,6 +21,8 @@ const ALARM: &str = "disk";
 pub const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 /// A voter probes its disk after this long without a write.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
+/// The probe interval after a slow disk has finished one fast write. It keeps the agents' reports close together.
+const RECOVERY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// A write that takes this long is slow. The protocol's timers allow for anything faster.
 const SLOW_WRITE: Duration = Duration::from_millis(400);
 
@@ -108,7 +110,9 @@ impl Disk {
 
     /// Whether the disk has been idle for so long that only a new write can show that it works.
     pub(crate) fn needs_probe(&self, now: Now) -> bool {
-        now.mono >= self.progress_at + PROBE_INTERVAL && self.pending_writes.is_empty() && !self.has_fault()
+        let is_recovering = self.latency.is_slow && self.latency.slow_sample.is_none();
+        let interval = if is_recovering { RECOVERY_PROBE_INTERVAL } else { PROBE_INTERVAL };
+        now.mono >= self.progress_at + interval && self.pending_writes.is_empty() && !self.has_fault()
     }
 
     /// Records a new transaction and its follow-up steps.

@@ -1,4 +1,5 @@
 mod rotation;
+mod ties;
 
 use quorate_proto::Epoch;
 use quorate_proto::message::Voter;

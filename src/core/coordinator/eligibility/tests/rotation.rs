@@ -28,6 +28,17 @@ fn a_leader_with_a_local_fault_resigns_after_rotation_has_stopped() {
 }
 
 #[test]
+fn a_disk_that_is_slow_only_under_the_leaders_load_backs_off() {
+    let mut site = Site::new();
+    let fault = |_: &str, leads| ties::voter(if leads { "slow" } else { "" });
+    assert_eq!(site.run(34, fault), ["a2"]);
+    let first_day = site.run(24 * HOUR, fault);
+    assert!(first_day.len() < 40, "{}", first_day.len());
+    let second_day = site.run(24 * HOUR, fault);
+    assert!(second_day.len() <= 6, "{second_day:?}");
+}
+
+#[test]
 fn an_unrecognized_fault_that_follows_the_leader_backs_off() {
     let mut site = Site::new();
     let fault = |_: &str, leads| if leads { failing("inventory") } else { healthy() };
@@ -112,7 +123,9 @@ impl Site {
     fn step(&mut self, report: impl Fn(&str, bool) -> EligibilityReport) -> Option<MemberId> {
         let me = self.leader.view.observer.clone();
         let mut successor = None;
-        for decision in self.leader.decide_on(["a1", "a2", "a3"].map(|id| report(id, id == me.as_str())), 2) {
+        let mut decisions = self.leader.decide_on(["a1", "a2", "a3"].map(|id| report(id, id == me.as_str())), 2);
+        decisions.extend(self.leader.abilities.break_tie(None, &self.leader.view, self.leader.now));
+        for decision in decisions {
             match decision {
                 EligibilityDecision::StoreResignations(record) => drop(self.resignations.insert(me.clone(), record)),
                 EligibilityDecision::RemoveResignations(member) => drop(self.resignations.remove(&member)),
