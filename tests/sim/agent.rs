@@ -21,6 +21,7 @@
 //! - `blips` has network outages, paused machines and recovery time bounds.
 //! - `unattended` has devices that fail and must become right without an operator.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
+//! - `eligibility` has faults that block only some tasks, and `ties` those that block none.
 //! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages.
 //!
@@ -34,6 +35,7 @@ mod clients;
 mod deployments;
 mod devices;
 mod editions;
+mod eligibility;
 mod events;
 mod executor;
 mod exit_reports;
@@ -64,6 +66,7 @@ mod stories;
 mod successes;
 mod sync;
 mod terraform;
+mod ties;
 mod unattended;
 mod unsaved;
 mod witness;
@@ -229,8 +232,16 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
 #[test]
 fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
     use health::Defect;
-    for (defect, invariant) in [(Defect::NothingIsPublished, "tolerance"), (Defect::NobodyIsRetired, "healthy")] {
-        let scenario = Scenario { defect: Some(defect), ..Scenario::HEALTH };
+    for (defect, scenario, invariant) in [
+        (Defect::NothingIsPublished, Scenario::HEALTH, "tolerance"),
+        (Defect::NobodyIsRetired, Scenario::HEALTH, "healthy"),
+        (Defect::NothingIsPublished, Scenario::ELIGIBILITY, "problems"),
+        (Defect::NoTaskIsReported, Scenario::ELIGIBILITY, "best leader"),
+        (Defect::EveryStartIsReady, Scenario::ELIGIBILITY, "readiness"),
+        (Defect::NoTieIsBroken, Scenario::TIES, "slow leader"),
+        (Defect::NoTieIsBroken, Scenario::TIES, "broken route"),
+    ] {
+        let scenario = Scenario { defect: Some(defect), ..scenario };
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
     }

@@ -33,6 +33,8 @@ const COMMIT: &str = "commit";
 const IPAM: &str = "ipam";
 /// The target shared by the firewall and commit tasks.
 const APPLIANCE: &str = "appliance";
+/// The target with a `check`, which `eligibility` uses.
+pub(super) const SWITCH: &str = "switch";
 const MIN_INTERVAL: SimTime = 300 * MS;
 /// The name server's window: the first two of every three seconds.
 const WINDOW: &str = "often";
@@ -65,7 +67,7 @@ pub(super) fn blocks() -> RolloutBlocks {
     let cron = Cron::in_zone("*/3 * * * * * *", Some("UTC")).unwrap();
     let window = Window { cron, duration: Duration::from_secs(2) };
     RolloutBlocks {
-        targets: [(APPLIANCE.to_owned(), target)].into(),
+        targets: [APPLIANCE, SWITCH].map(|name| (name.to_owned(), target)).into(),
         windows: [(WINDOW.to_owned(), window), super::advice::freeze()].into(),
         ..RolloutBlocks::default()
     }

@@ -26,6 +26,9 @@ const LIMIT: SimTime = 60 * SECOND;
 pub(super) enum Defect {
     NothingIsPublished,
     NobodyIsRetired,
+    NoTaskIsReported,
+    EveryStartIsReady,
+    NoTieIsBroken,
 }
 
 impl World {
@@ -110,11 +113,17 @@ impl World {
 
     /// Changes the source, and returns whether that is applied in time.
     fn applies_change(&mut self) -> Result<bool, Violation> {
+        self.change_source();
+        self.becomes(LIMIT, |world| world.has_applied(MODULE))
+    }
+
+    pub(super) fn change_source(&mut self) {
         self.consul += 1;
         self.notify_watches();
-        self.becomes(LIMIT, |world| {
-            world.checks.applied.iter().any(|(task, value)| task.0 == MODULE && *value == world.consul)
-        })
+    }
+
+    pub(super) fn has_applied(&self, name: &str) -> bool {
+        self.checks.applied.iter().any(|(task, value)| task.0 == name && *value == self.consul)
     }
 
     fn break_something(&mut self) {
@@ -152,7 +161,7 @@ impl World {
         })
     }
 
-    fn running(&self) -> Vec<ProcessId> {
+    pub(super) fn running(&self) -> Vec<ProcessId> {
         (0..self.hosts.len()).filter_map(|host| self.life_of(host)).collect()
     }
 
@@ -165,7 +174,7 @@ impl World {
     }
 
     /// Runs until the condition holds, or for at most `limit`. Returns whether it holds.
-    fn becomes(&mut self, limit: SimTime, condition: impl Fn(&Self) -> bool) -> Result<bool, Violation> {
+    pub(super) fn becomes(&mut self, limit: SimTime, condition: impl Fn(&Self) -> bool) -> Result<bool, Violation> {
         let end = self.now + limit;
         while !condition(self) && self.now < end {
             self.run_until(self.now + 200 * MS)?;
@@ -173,7 +182,12 @@ impl World {
         Ok(condition(self))
     }
 
-    fn expect(&self, invariant: &'static str, holds: bool, text: impl FnOnce() -> String) -> Result<(), Violation> {
+    pub(super) fn expect(
+        &self,
+        invariant: &'static str,
+        holds: bool,
+        text: impl FnOnce() -> String,
+    ) -> Result<(), Violation> {
         if holds { Ok(()) } else { Err(Violation { invariant, text: text(), at: self.now }) }
     }
 }

@@ -7,15 +7,17 @@ use std::sync::Arc;
 use quorate_core::cluster::{DiskFault, View};
 use quorate_core::definition::TaskSpec;
 use quorate_core::health::{
-    CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, EligibilityReport, HealthRecord,
-    HealthVerdict, MemberReport, PolledMember, TaskScope,
+    BlockedTasks, CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, Drawbacks,
+    EligibilityReport, HealthRecord, HealthVerdict, MemberReport, PolledMember, TargetChecks, TaskScope,
 };
 use quorate_core::records::HEALTH;
 use quorate_proto::Epoch;
 use quorate_proto::identity::AgentRole;
 
+use super::devices::SWITCH;
+use super::eligibility::{Missing, PUSH, SCRIPT};
 use super::health::Defect;
-use super::scenario::{self, MS, SECOND};
+use super::scenario::{self, MODULE, MS, SECOND};
 use super::world::{ProcessId, World};
 
 /// The error of a check that hits a connection limit.
@@ -24,6 +26,7 @@ const AT_LIMIT: &str = "too many connections";
 /// What one process knows about its own health and its cluster's.
 pub(super) struct Probes {
     checks: DependencyChecks,
+    targets: TargetChecks,
     verdict: HealthVerdict,
     record: Arc<HealthRecord>,
     /// The epoch in which this process loaded the record as the leader.
@@ -36,6 +39,7 @@ impl Probes {
     pub(super) fn new(view: &View, delegates_runs: bool) -> Self {
         Self {
             checks: DependencyChecks::new(delegates_runs),
+            targets: TargetChecks::default(),
             verdict: HealthVerdict::new(view, AgentRole::Agent),
             record: Arc::default(),
             record_epoch: None,
@@ -84,6 +88,11 @@ impl World {
         for dependency in tasks.iter().flat_map(dependencies).collect::<BTreeSet<_>>() {
             let outcome = match dependency {
                 Dependency::Consul => self.check_consul(life, &tasks),
+                Dependency::Terraform if self.is_missing(life.host, Missing::Terraform) => {
+                    CheckOutcome::blocking_runs("no such file".to_owned(), [MODULE.into()].into())
+                }
+                Dependency::WorkingDir => self.check_machine(life),
+                Dependency::Target => self.check_device(life),
                 _ => CheckOutcome::default(),
             };
             self.process(life).unwrap().probes.checks.finish_check(dependency, outcome, true);
@@ -108,6 +117,26 @@ impl World {
         outcome
     }
 
+    /// A missing program blocks its task, but fails no check.
+    fn check_machine(&mut self, life: ProcessId) -> CheckOutcome {
+        let blocked = self.is_missing(life.host, Missing::Program).then(|| SCRIPT.into());
+        let unmet = blocked.clone().map(|task| (task, "no such file".to_owned())).into_iter().collect();
+        self.process(life).unwrap().probes.checks.record_unmet_requirements(unmet);
+        let blocked = BlockedTasks { as_executor: blocked.into_iter().collect(), ..BlockedTasks::default() };
+        CheckOutcome { blocked, ..CheckOutcome::default() }
+    }
+
+    fn check_device(&mut self, life: ProcessId) -> CheckOutcome {
+        let error = self.is_missing(life.host, Missing::Route).then_some("no route to host");
+        let target = (SWITCH.to_owned(), "10.0.1.1:443".to_owned());
+        let process = self.process(life).unwrap();
+        let Probes { checks, targets, record, .. } = &mut process.probes;
+        targets.require(&[&target].into());
+        targets.record(&target, error, &record.peer_observations(process.cluster.view()));
+        checks.observe_targets(targets.observations());
+        targets.outcome([(&PUSH.into(), &[target].into())].into_iter())
+    }
+
     /// Derives the verdict and the readiness again. Call it when one of their inputs has changed.
     pub(super) fn update_verdict(&mut self, life: ProcessId) {
         let defect = self.scenario.defect;
@@ -115,6 +144,9 @@ impl World {
         let (probes, mut view) = (&mut process.probes, process.cluster.view().clone());
         if defect == Some(Defect::NobodyIsRetired) {
             view.retired = [].into();
+        }
+        if defect == Some(Defect::EveryStartIsReady) {
+            probes.verdict.mark_ready();
         }
         probes.verdict.update(&view, probes.disk_fault.as_ref().map(DiskFault::summary));
         probes.is_ready = view.leader.is_some()
@@ -166,8 +198,9 @@ impl World {
         let failed = checks.results().filter_map(|(check, error)| Some((check.as_str(), error?)));
         let eligibility = EligibilityReport {
             eligibility: checks.eligibility(is_unavailable),
-            blocked: Some(checks.blocked_tasks()),
-            drawbacks: None,
+            blocked: (self.scenario.defect != Some(Defect::NoTaskIsReported)).then(|| checks.blocked_tasks()),
+            drawbacks: (self.scenario.defect != Some(Defect::NoTieIsBroken))
+                .then(|| Drawbacks { has_slow_disk: view.has_slow_disk, ..Drawbacks::default() }),
             failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
         };
         let report = MemberReport::clone(verdict.local_report());
@@ -193,5 +226,6 @@ fn dependencies(task: &TaskSpec) -> Vec<Dependency> {
     let mut dependencies = Vec::from(Dependency::MACHINE);
     dependencies.extend(task.queries().iter().map(|query| Dependency::for_source(&query.source())));
     dependencies.extend(task.module().map(|_| Dependency::Terraform));
+    dependencies.extend(task.run.rollout.targets.get(SWITCH).map(|_| Dependency::Target));
     dependencies
 }

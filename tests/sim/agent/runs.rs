@@ -14,6 +14,7 @@ use quorate_core::task::{Outcome, RunId, RunKind, StartAttempt};
 use quorate_proto::Epoch;
 
 use super::backends::EXTERNAL;
+use super::eligibility::PUSH;
 use super::files::PinnedRevision;
 use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND, SITE};
 use super::terraform::Apply;
@@ -201,6 +202,10 @@ impl World {
                 Outcome::Cancelled("its plan is not the one that was shown".to_owned()),
             );
         }
+        if self.cannot_execute(life.host, &start.task) {
+            self.stats.add("runs over a broken route", u64::from(start.task == PUSH && life.host == 0));
+            return self.end_attempt(life, run, Outcome::Failure("the machine is missing something".to_owned()));
+        }
         if start.task == LAB {
             self.check_lab(&start);
         }
@@ -217,6 +222,7 @@ impl World {
         } else {
             self.rng.exponential(120 * MS)
         };
+        let duration = self.machines.push_duration.filter(|_| start.task == PUSH).unwrap_or(duration);
         let apply = ([MODULE, RENAMED].contains(&start.task.as_str()) && start.kind.applies()).then(Apply::default);
         let (number, ignores_sigint) = (self.number(), self.rng.percent(60));
         let deadline = start.spec.timeout.map(|timeout| self.now + SimTime::try_from(timeout.as_micros()).unwrap());
@@ -326,6 +332,7 @@ impl World {
         self.update_exits(life, |exits| exits.record_exit(start.run, exited));
         let timed_out = kill_at.is_some() && deadline.is_some();
         self.stats.add("timeouts", timed_out.into());
+        self.stats.add("interrupted runs", kill_at.is_some().into());
         self.record_exit(start.run, status == Some(0) && !timed_out, self.lease_remaining(life, start.run));
         let Some(process) = self.process(life) else {
             if status == Some(0) && self.scenario.loses_no_result() {

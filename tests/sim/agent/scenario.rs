@@ -232,7 +232,21 @@ impl Scenario {
     pub(super) const HEALTH: Self = Self { name: "agent-health", faults: &[], ..Self::MIXED };
     const HEALTH_PAIR: Self = Self { name: "agent-health-pair", agents: 2, ..Self::HEALTH };
     const HEALTH_FIVE: Self = Self { name: "agent-health-five", agents: 5, ..Self::HEALTH };
+    /// The tasks and faults from `eligibility`.
+    pub(super) const ELIGIBILITY: Self = Self { name: "agent-eligibility", ..Self::HEALTH };
+    const ELIGIBILITY_FIVE: Self = Self { name: "agent-eligibility-five", agents: 5, ..Self::HEALTH };
+    const ELIGIBILITY_DELEGATED: Self = Self { name: "agent-eligibility-delegated", delegates: true, ..Self::HEALTH };
+    /// The tasks from `eligibility`, with the faults from `ties`.
+    pub(super) const TIES: Self = Self { name: "agent-eligibility-ties", ..Self::HEALTH };
+    const TIES_PAIR: Self = Self { name: "agent-eligibility-ties-pair", agents: 2, ..Self::HEALTH };
+    const TIES_DELEGATED: Self = Self { name: "agent-eligibility-ties-delegated", delegates: true, ..Self::HEALTH };
     pub(super) const ALL: &[Self] = &[
+        Self::ELIGIBILITY,
+        Self::ELIGIBILITY_FIVE,
+        Self::ELIGIBILITY_DELEGATED,
+        Self::TIES,
+        Self::TIES_PAIR,
+        Self::TIES_DELEGATED,
         Self::HEALTH,
         Self::HEALTH_PAIR,
         Self::HEALTH_FIVE,
@@ -335,7 +349,13 @@ impl Scenario {
 
     /// Returns the events that must occur in a seed range of this scenario.
     pub(super) fn due(&self) -> &'static [&'static str] {
-        if self.checks_health() {
+        if self.name == Self::TIES_PAIR.name {
+            &["shared slowdowns", "broken routes"]
+        } else if self.has_ties() {
+            &["shared slowdowns", "busy slow leaders", "idle slow leaders", "broken routes"]
+        } else if self.checks_eligibility() {
+            &["leaders passed over", "new shortfalls", "tolerated shortfalls", "tolerated losses"]
+        } else if self.checks_health() {
             &["rollouts", "tolerated losses"]
         } else if self.is_unattended() {
             &["later retries", "quiet repeats"]
@@ -414,7 +434,15 @@ impl Scenario {
     }
 
     pub(super) fn checks_health(&self) -> bool {
-        self.name.starts_with(Self::HEALTH.name)
+        self.name.starts_with(Self::HEALTH.name) || self.checks_eligibility()
+    }
+
+    pub(super) fn checks_eligibility(&self) -> bool {
+        self.name.starts_with(Self::ELIGIBILITY.name)
+    }
+
+    pub(super) fn has_ties(&self) -> bool {
+        self.name.starts_with(Self::TIES.name)
     }
 
     /// Whether every run result reaches a majority.
@@ -479,6 +507,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
             if scenario.is_unattended() { super::unattended::tasks() } else { super::advice::tasks(host.site.edition) };
         files.iter_mut().for_each(scenario.mutate_task);
         return files;
+    }
+    if scenario.checks_eligibility() {
+        return super::eligibility::tasks();
     }
     if scenario.checks_health() {
         return vec![module(MODULE, on_consul())];

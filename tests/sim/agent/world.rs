@@ -14,6 +14,7 @@ use super::checks::Checks;
 use super::clients::Clients;
 use super::deployments::Deployments;
 use super::devices::Devices;
+use super::eligibility::Machines;
 use super::guards::GuardedTask;
 use super::holds::Holds;
 use super::host::{Host, Input};
@@ -78,6 +79,7 @@ pub(super) struct World {
     pub(super) restores: Restores,
     pub(super) backends: Backends,
     pub(super) outages: Outages,
+    pub(super) machines: Machines,
     pub(super) blips: Blips,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
@@ -137,6 +139,7 @@ impl World {
             restores: Restores::default(),
             backends: Backends::default(),
             outages: Outages::default(),
+            machines: Machines::default(),
             blips: Blips::default(),
             clients: Clients::default(),
             operator: Operator::default(),
@@ -165,6 +168,12 @@ impl World {
     fn simulate(&mut self) -> Result<(), Violation> {
         for host in 0..self.hosts.len() {
             self.after_random(200 * MS, move |world| world.start(host));
+        }
+        if self.scenario.has_ties() {
+            return self.play_ties();
+        }
+        if self.scenario.checks_eligibility() {
+            return self.play_eligibility();
         }
         if self.scenario.checks_health() {
             return self.play_health();
