@@ -338,3 +338,15 @@ fn callers_are_unrestricted_without_access_control() {
     assert_eq!(refused.status, 409);
     assert!(message(&refused).contains("add an `access` block"));
 }
+
+#[test]
+fn an_options_probe_needs_the_permission_of_get() {
+    let agent =
+        ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer(AnonymousPolicy::Deny, &["/leader"]));
+    let status = |path, header: &str| with(agent.addr, "OPTIONS", path, header, "").status;
+    assert_eq!(["/readyz", "/status/cluster?require=healthy", "/leader"].map(|path| status(path, "")), [401, 401, 200]);
+    assert_eq!(status("/readyz", &bearer(READ)), 200);
+    for path in ["/v1/health", "/v1/status/cluster", "/v1/tasks", "/livez"] {
+        assert_eq!(status(path, ""), 200, "{path} is not a probe");
+    }
+}

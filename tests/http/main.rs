@@ -76,6 +76,32 @@ fn leader_is_200_on_the_leader_only() {
 }
 
 #[test]
+fn an_options_probe_gets_the_status_of_get() {
+    let agent = ApiServer::following();
+    // This is what HAProxy sends by default.
+    let status = |method: &str, path: &str, headers: &str| {
+        exchange(agent.addr, format!("{method} {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).status
+    };
+    assert_eq!(status("OPTIONS", "/readyz", ""), 200);
+    let checks = vec![Check { name: "disk", passed: false, text: String::new() }];
+    agent.health.send_replace(Health { checks, ..Health::default() });
+    agent.change(|snapshot| Arc::make_mut(&mut snapshot.health).status = quorate_core::health::HealthStatus::Degraded);
+    for (path, expected) in [
+        ("/readyz", 503),
+        ("/readyz?exclude=disk", 200),
+        ("/readyz/", 404),
+        ("/leader", 503),
+        ("/status/cluster?require=healthy", 503),
+        ("/v1/status/cluster?require=healthy", 503),
+        ("/v1/status/cluster?require=typo", 400),
+    ] {
+        assert_eq!(["GET", "OPTIONS"].map(|method| status(method, path, "")), [expected; 2], "{path}");
+        let preflight = "Origin: https://a.example\r\nAccess-Control-Request-Method: GET\r\n";
+        assert_eq!(status("OPTIONS", path, preflight), 200, "{path}");
+    }
+}
+
+#[test]
 fn a_head_response_has_no_body() {
     let agent = ApiServer::leading();
     for path in ["/leader", "/v1/status"] {

@@ -27,7 +27,7 @@ This page is generated from the code.
   - *authenticated*: the anonymous permissions from `default` are not enough.
   - *open*: no role is required by default. *may be open*: the `open` setting can exempt the path.
 - **Handled by**: the leader, or the agent that receives the request.
-- Send write requests with `Content-Type: application/json`. `HEAD` works wherever `GET` does.
+- Send write requests with `Content-Type: application/json`. `HEAD` works wherever `GET` does. So does `OPTIONS` on `/readyz`, `/leader` and `?require=healthy`, for HAProxy's default probe.
 - Errors use the [CTS format](api-responses.md#error) with an added [code](#error-codes): `{\"error\": {\"message\": .., \"code\": ..}, \"request_id\": ..}`. `/leader` and unknown paths return plain text, and `/readyz` returns its reasons.
 
 | request | role | handled by | description |

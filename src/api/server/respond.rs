@@ -18,6 +18,7 @@ use super::stream::{RequestGuard, TableEntry};
 use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
 use crate::handlers::call::AgentContext;
 use crate::handlers::error::{ApiError, ErrorFormat, error};
+use crate::handlers::query::values;
 use crate::handlers::refusal;
 use crate::handlers::time::rfc3339;
 use crate::routes::{Handler, Operation, StreamKind};
@@ -49,8 +50,7 @@ async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiC
     }
     let request_id = new_request_id();
     let request = ApiRequest {
-        // The server leaves out the body of the response to `HEAD`.
-        method: if *http.method() == Method::HEAD { "GET" } else { http.method().as_str() }.to_owned(),
+        method: handled_method(&http).to_owned(),
         target: http.uri().path_and_query().map_or(http.path(), |target| target.as_str()).to_owned(),
         body: Vec::new(),
         request_id: request_id.clone(),
@@ -100,6 +100,27 @@ async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiC
     }
 }
 
+/// Returns the method that the handlers see. The server leaves out the body of the response to `HEAD`.
+fn handled_method(http: &HttpRequest) -> &str {
+    match *http.method() {
+        Method::HEAD => "GET",
+        Method::OPTIONS if is_health_probe(http) => "GET",
+        _ => http.method().as_str(),
+    }
+}
+
+/// Whether an `OPTIONS` request is a load balancer's health probe: HAProxy uses that method by default. CORS preflights
+/// and CTS's routes always get 200.
+fn is_health_probe(http: &HttpRequest) -> bool {
+    // A probe with an extra slash must fail like `GET`, instead of passing forever.
+    let is_health_check = match http.path().trim_matches('/') {
+        "readyz" | "leader" => true,
+        "status/cluster" | "v1/status/cluster" => values(http.query_string(), "require").next().is_some(),
+        _ => false,
+    };
+    is_health_check && !http.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
 /// A random UUID. `Uuid::new_v4` would make a system call for each request.
 fn new_request_id() -> String {
     let mut bytes = [0; 16];
@@ -122,7 +143,7 @@ async fn accept(
     let reject = |status, reason: &str| error(status, route.error_format, reason, &request.request_id);
     let reject_body = |reason: BodyError| reject(reason.status(), &reason.to_string());
     context.guard.check(http).map_err(|reason| reject(StatusCode::FORBIDDEN, &reason.to_string()))?;
-    if *http.method() == Method::OPTIONS {
+    if request.method == "OPTIONS" {
         return Err(ApiResponse { status: 200, content_type: String::new(), body: Vec::new() }.into());
     }
     if !operation.is_canonical {
