@@ -73,6 +73,9 @@ pub(super) const STATE_CALL_BODY: BodyLimits =
 pub(super) const SNAPSHOT_BODY: BodyLimits =
     BodyLimits { max_bytes: quorate_agent::backup::CHUNK_SIZE, timeout: Duration::from_mins(1) };
 
+/// How long the response to a rejected request waits for more of its body.
+pub(super) const DISCARD_IDLE: Duration = Duration::from_secs(3);
+
 /// Maximum time to retry a run's request while there is no leader, regardless of its `retry_window`.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 

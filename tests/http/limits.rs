@@ -1,6 +1,6 @@
 //! Request and connection limits, and requests that the API rejects.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use quorate::agent::access::Authorizer;
@@ -29,6 +29,30 @@ fn the_body_size_limit_also_applies_to_chunked_requests() {
         chunked.extend_from_slice(b"\r\n");
     }
     assert_eq!(exchange(agent.addr, &chunked).status, 413);
+}
+
+#[test]
+fn a_client_that_sends_its_whole_body_first_gets_the_rejection() {
+    // This is more than the kernel buffers.
+    let body = " ".repeat(32 << 20);
+    let sized = format!("Content-Length: {}\r\n\r\n{body}", body.len());
+    let chunked = format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    let (leader, follower, guarded) = (ApiServer::leading(), ApiServer::following(), super::access::guarded_for_runs());
+    for (agent, request, status, message) in [
+        (&leader, "POST /v1/tasks/web/deploy", 413, "exceeds the limit of"),
+        (&follower, "POST /v1/tasks/web/deploy", 413, "exceeds the limit of"),
+        (&leader, "PATCH /v1/tasks/web", 413, "exceeds the limit of"),
+        (&guarded, "POST /v1/tasks/web/deploy", 401, "token"),
+        (&guarded, "PUT /v1/snapshot", 401, "token"),
+    ] {
+        for rest in [&sized, &chunked] {
+            let mut stream = TcpStream::connect(agent.addr).unwrap();
+            write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{rest}").expect(request);
+            let mut response = String::new();
+            stream.read_to_string(&mut response).expect(request);
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")) && response.contains(message), "{response}");
+        }
+    }
 }
 
 #[test]

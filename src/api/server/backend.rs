@@ -240,7 +240,7 @@ impl RequestError {
 }
 
 /// Reads the request of a run and checks the MD5 of its body.
-async fn parse_request(request: &HttpRequest, payload: web::Payload) -> Result<StateRequest, RequestError> {
+async fn parse_request(request: &HttpRequest, mut payload: web::Payload) -> Result<StateRequest, RequestError> {
     let method = request.method().as_str();
     let lock_id = form_pairs(request.query_string()).into_iter().find(|(key, _)| key == "ID").map(|(_, id)| id);
     match method {
@@ -250,7 +250,11 @@ async fn parse_request(request: &HttpRequest, payload: web::Payload) -> Result<S
         _ => return Err(RequestError::Method(request.method().clone())),
     }
     let limit = if *request.method() == Method::POST { limits::STATE_CONTENT } else { limits::BODY };
-    let body = body::read(request, payload, limit).await?;
+    let body = body::read(request, &mut payload, limit).await;
+    if matches!(body, Err(body::BodyError::TooLarge(_))) {
+        body::discard(payload, limit).await;
+    }
+    let body = body?;
     // Hashing a large state is slow and must not block other runs.
     let (md5, body) = runtime::spawn_blocking(move || (content_md5(&body), body)).await?;
     if request

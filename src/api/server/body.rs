@@ -8,7 +8,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::web::Payload;
 use futures_util::StreamExt;
 
-use crate::limits::BodyLimits;
+use crate::limits::{self, BodyLimits};
 
 /// Why a body is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,11 @@ pub(crate) fn require_json(request: &HttpRequest) -> Result<(), BodyError> {
 }
 
 /// Reads the whole body, enforcing the size limit and timeout.
-pub(crate) async fn read(request: &HttpRequest, mut payload: Payload, limit: BodyLimits) -> Result<Vec<u8>, BodyError> {
+pub(crate) async fn read(
+    request: &HttpRequest,
+    payload: &mut Payload,
+    limit: BodyLimits,
+) -> Result<Vec<u8>, BodyError> {
     let content_length =
         request.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     if content_length.is_some_and(|length| length > limit.max_bytes as u64) {
@@ -65,4 +69,12 @@ pub(crate) async fn read(request: &HttpRequest, mut payload: Payload, limit: Bod
         Ok(body)
     };
     tokio::time::timeout(limit.timeout, read_chunks).await.unwrap_or(Err(BodyError::TimedOut(limit.timeout)))
+}
+
+/// Reads the rest of a rejected body, for as long as it keeps arriving within its timeout. A client that is still
+/// sending would see a connection reset instead of the response.
+pub(super) async fn discard(mut payload: Payload, limit: BodyLimits) {
+    let read_chunks =
+        async { while let Ok(Some(Ok(_))) = tokio::time::timeout(limits::DISCARD_IDLE, payload.next()).await {} };
+    drop(tokio::time::timeout(limit.timeout, read_chunks).await);
 }

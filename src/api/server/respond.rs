@@ -13,7 +13,7 @@ use super::audited::PendingAuditLine;
 use super::body::BodyError;
 use super::follow::OpenStream;
 use super::response::ServerResponse;
-use super::snapshot::{Download, Transfer, discard_upload};
+use super::snapshot::{Download, Transfer};
 use super::stream::{RequestGuard, TableEntry};
 use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
 use crate::handlers::call::AgentContext;
@@ -39,7 +39,7 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
     serve(http, payload, context).await
 }
 
-async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
+async fn serve(http: HttpRequest, mut payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
     let request_guard = http.conn_data::<TableEntry>().map(TableEntry::begin_request);
     let operation = Operation::parse(http.method().as_str(), http.path());
     let record_metric = |status| context.handle.metrics.http_request(operation.route.label, status);
@@ -57,38 +57,39 @@ async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiC
         caller: caller::identify(&http, &context),
     };
     let mut audit_line = PendingAuditLine::new(&context, &http, &operation, &request);
-    // A snapshot is too large to be read in advance.
-    let (payload, mut upload) =
-        if operation.route.stream == Some(StreamKind::Restore) { (None, Some(payload)) } else { (Some(payload), None) };
     let mut accepted =
-        accept(&http, payload, &context, &operation, request, request_guard.as_ref(), &mut audit_line).await;
+        accept(&http, &mut payload, &context, &operation, request, request_guard.as_ref(), &mut audit_line).await;
     if let Ok(request) = &accepted
         && let Err(rejection) = audit_line.begin(&request.body).await
     {
-        OptionFuture::from(upload.take().map(discard_upload)).await;
         accepted = Err(rejection.into());
     }
+    // Heartbeats start only after the payload is read or dropped.
+    let mut unread = (accepted.is_err() || operation.route.stream == Some(StreamKind::Restore)).then_some(payload);
     let transfer = |request| Transfer::new(&context.handle, &operation, request);
-    let (response, streamed_body) = match (accepted, upload) {
-        (Ok(request), Some(upload)) => {
+    let (response, streamed_body) = match accepted {
+        Ok(request) if let Some(upload) = unread.take() => {
             (Box::pin(transfer(request).restore(upload, audit_line.take())).await, StreamedBody::Nothing)
         }
-        (Ok(request), None) if operation.route.stream == Some(StreamKind::Save) => {
+        Ok(request) if operation.route.stream == Some(StreamKind::Save) => {
             match Box::pin(transfer(request).save()).await {
                 Ok((head, download)) => (head, StreamedBody::Snapshot(Box::new(download))),
                 Err(rejection) => (rejection, StreamedBody::Nothing),
             }
         }
-        (Ok(request), None) => {
+        Ok(request) => {
             let (response, stream) = dispatch(&http, &context, &operation, request, &mut audit_line).await;
             (response, stream.map_or(StreamedBody::Nothing, |stream| StreamedBody::Stream(Box::new(stream))))
         }
-        (Err(response), _) => (response, StreamedBody::Nothing),
+        Err(response) => (response, StreamedBody::Nothing),
     };
     audit_line.finish(&response.response).await;
     let status = response.response.status;
     record_metric(status);
     tracing::debug!(method = %http.method(), path = http.path(), status, request_id, "answered");
+    if let Some(payload) = unread.filter(|_| status != StatusCode::REQUEST_TIMEOUT) {
+        body::discard(payload, operation.route.body_limits).await;
+    }
     let mut builder = write_head(&response);
     if context.is_admin_socket && !caller::is_local_administrator(&http, &context) {
         builder.insert_header((USE_TOKEN_HEADER, "true"));
@@ -132,7 +133,7 @@ fn new_request_id() -> String {
 /// Validates a request and fills in its caller identity and body. On failure, returns the response to send.
 async fn accept(
     http: &HttpRequest,
-    payload: Option<web::Payload>,
+    payload: &mut web::Payload,
     context: &ApiContext,
     operation: &Operation,
     mut request: ApiRequest,
@@ -160,7 +161,8 @@ async fn accept(
     if route.json_only {
         body::require_json(http).map_err(reject_body)?;
     }
-    if let Some(payload) = payload.filter(|_| route.requires_leader()) {
+    // A snapshot is too large to be read in advance.
+    if route.requires_leader() && route.stream != Some(StreamKind::Restore) {
         request.body = body::read(http, payload, route.body_limits).await.map_err(reject_body)?;
     }
     if !operation.is_read_only {

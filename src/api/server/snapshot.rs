@@ -14,7 +14,7 @@ use tracing::warn;
 use super::audited::PendingAuditLine;
 use super::response::ServerResponse;
 use super::stream::RequestGuard;
-use super::{forward, leader};
+use super::{body, forward, leader};
 use crate::handlers::error::{ApiError, ErrorFormat, error, message};
 use crate::handlers::query::flag;
 use crate::handlers::snapshot::{self, Step, TransferStart};
@@ -69,7 +69,7 @@ impl Transfer {
         let work = actix_web::rt::spawn(async move {
             let response = self.upload(&mut payload).await.unwrap_or_else(|rejection| rejection);
             audit_line.finish(&response).await;
-            discard_upload(payload).await;
+            body::discard(payload, limits::SNAPSHOT_BODY).await;
             response
         });
         work.await.unwrap_or(aborted).into()
@@ -173,13 +173,6 @@ impl Transfer {
     fn error(&self, status: StatusCode, text: &str) -> ApiResponse {
         error(status, ErrorFormat::WithRequestId, text, &self.request.request_id)
     }
-}
-
-/// Reads the rest of a rejected upload. A client that is still sending would see a broken connection instead of the
-/// reason.
-pub(super) async fn discard_upload(mut payload: Payload) {
-    let drain_body = async { while let Some(Ok(_)) = payload.next().await {} };
-    drop(tokio::time::timeout(limits::BODY.timeout, drain_body).await);
 }
 
 fn is_leader_unavailable(response: &ApiResponse) -> bool {
