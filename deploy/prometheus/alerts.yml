@@ -166,18 +166,36 @@ groups:
         # Fires after 11 + 4 minutes. The cluster stores since when a task is out of sync, so a failover or a new reason does not
         # restart that time. A long run or a wait for another task counts only after a failed run, and a wait that an operator
         # chose restarts the time. The subquery bridges a failover, and `for` outlasts it, so that a brief obstacle does not page.
+        # A rejected or pending edit restarts the time too, unless the metric for the current revision shows an obstacle behind it.
         expr: >-
           count by (job) (
             time() - max by (job, task) (last_over_time((
               quorate_task_behind_since_timestamp_seconds{
                 reason!~"approval|cancelled|disabled|not-run|paused|rejected|window",
+                reason!~"buffer-period|earlier-task|no-outputs|order|queued|running|target",
+                reason!~"files-wait|revision-rejected"
+              }
+              or quorate_task_revision_behind_since_timestamp_seconds{
+                reason!~"approval|cancelled|disabled|not-run|paused|rejected|window",
                 reason!~"buffer-period|earlier-task|no-outputs|order|queued|running|target"
               }
-              or (quorate_task_behind_since_timestamp_seconds and on (job, instance, task) quorate_task_failing == 1)
+              or (
+                (quorate_task_revision_behind_since_timestamp_seconds or on (job, instance, task) quorate_task_behind_since_timestamp_seconds)
+                and on (job, instance, task) quorate_task_failing == 1
+              )
             )[2m:30s])) > 11 * 60
             unless on (job, task) last_over_time(quorate_task_behind_since_timestamp_seconds{
               reason=~"approval|cancelled|disabled|not-run|paused|rejected|window"
             }[11m])
+            unless on (job, task) last_over_time(quorate_task_revision_behind_since_timestamp_seconds{
+              reason=~"approval|cancelled|disabled|not-run|paused|rejected|window"
+            }[11m])
+            unless on (job, task) last_over_time((
+              quorate_task_behind_since_timestamp_seconds{
+                reason=~"files-wait|revision-rejected"
+              }
+              unless on (job, instance, task) quorate_task_revision_behind_since_timestamp_seconds
+            )[11m:30s])
           ) unless on (job) max_over_time(quorate_paused[11m]) == 1
         for: 4m
         labels: {severity: critical}

@@ -1051,6 +1051,55 @@ tests:
       - eval_time: 21m
         alertname: QuorateTasksCannotSync
         exp_alerts: []
+  # edits are rejected or pending, while the current revisions are in sync, in a long run, or outside their window
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="rejected", reason="revision-rejected"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="pending", reason="files-wait"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="running", reason="revision-rejected"}'
+        values: "0x20"
+      - series: 'quorate_task_revision_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="running", reason="running"}'
+        values: "0x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="window", reason="revision-rejected"}'
+        values: "0x20"
+      - series: 'quorate_task_revision_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="window", reason="window"}'
+        values: "0x20"
+      - series: 'quorate_task_failing{job="quorate-edge", instance="a1", task="window"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+  # hours after the edits, the current revisions lose their source, fail, or keep timing out
+  - interval: 1m
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="revision-rejected"}'
+        values: "-28800x25"
+      - series: 'quorate_task_revision_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="lb", reason="source-failing"}'
+        values: "_x5 -28800x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="fw", reason="files-wait"}'
+        values: "-28800x25"
+      - series: 'quorate_task_revision_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="fw", reason="failed"}'
+        values: "_x5 300x20"
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="dns", reason="revision-rejected"}'
+        values: "-28800x25"
+      - series: 'quorate_task_revision_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="dns", reason="running"}'
+        values: "_x5 300x20"
+      - series: 'quorate_task_failing{job="quorate-edge", instance="a1", task="dns"}'
+        values: "0x9 1x15"
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: QuorateTasksCannotSync
+        exp_alerts: []
+      - eval_time: 22m
+        alertname: QuorateTasksCannotSync
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: 3 tasks have been unable to sync for 15 minutes; see `quorate status`"
+              runbook: docs/operations.md#quoratetaskscannotsync
   # the device is down when a window opens after a night
   - interval: 1m
     input_series:

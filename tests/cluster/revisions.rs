@@ -270,6 +270,29 @@ fn a_revision_stays_rejected_after_an_inspection_or_a_paused_reload() {
 }
 
 #[test]
+fn a_rejected_revision_does_not_hide_a_failure_from_the_metrics() {
+    let device = tempfile::NamedTempFile::new().unwrap();
+    let resource = format!(
+        "resource \"terraform_data\" \"device\" {{\n triggers_replace = uuid()\n provisioner \"local-exec\" {{ command = \
+         \"test -e '{}'\" }}\n}}\n",
+        device.path().display()
+    );
+    let site = site_with_limit(&resource);
+    let has = |series: &str| site[0].get("/metrics").unwrap().body.contains(&format!("\nquorate_task_{series}"));
+    let rejected = r#"behind_since_timestamp_seconds{task="net",reason="revision-rejected"}"#;
+    check_out(&site, 5000, "kbit", "output \"typo\" { value = var.unknown }");
+    assert!(site.command(0, &["reload"]).status.success());
+    eventually("only the edit is out of sync", || has(rejected) && !has("revision_behind_since"));
+
+    drop(device);
+    assert!(site.command(0, &["task", "run", "net"]).status.success());
+    let failing =
+        ["retry", "failed"].map(|it| format!(r#"revision_behind_since_timestamp_seconds{{task="net",reason="{it}"}}"#));
+    eventually("the failure shows beside the edit", || has(rejected) && failing.iter().any(|it| has(it)));
+    site.end();
+}
+
+#[test]
 fn a_disabled_task_with_an_invalid_candidate_can_be_enabled() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();

@@ -160,6 +160,11 @@ impl ObstacleKind {
         self.row().stops == ALL || self == Self::ClusterVersion
     }
 
+    /// Whether this obstacle concerns only a change to the task, so that the current revision keeps running.
+    pub fn is_about_edit(self) -> bool {
+        matches!(self, Self::RevisionRejected | Self::FilesWait)
+    }
+
     /// Returns what allows a run to bypass this obstacle.
     pub fn waiver(self) -> Waiver {
         self.row().waiver

@@ -9,7 +9,7 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 use serde::{Deserialize, Serialize};
 
-use super::{Obstacle, SyncDifference};
+use super::{Obstacle, ObstacleKind, SyncDifference};
 use crate::extensible::UnknownFields;
 
 /// The default of `warn_behind`.
@@ -84,6 +84,9 @@ pub struct OutOfSync {
     pub is_overdue: bool,
     /// The last warning sent about the task.
     pub warning: Option<Warning>,
+    /// Why and since when the current revision is out of sync too, if `reason` is [about an
+    /// edit](ObstacleKind::is_about_edit).
+    pub current_revision: Option<(ObstacleKind, DateTime<Local>)>,
 }
 
 impl OutOfSync {

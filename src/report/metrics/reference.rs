@@ -49,8 +49,9 @@ This page is generated from the code. Alert rules are in
 const UNLISTED_LABELS: [&str; 8] = ["address", "peer", "task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics whose label values come from users, the cluster core or a library. The example has one value for each.
-const OPEN_ENDED_METRICS: [&str; 5] = [
+const OPEN_ENDED_METRICS: [&str; 6] = [
     "quorate_task_behind_since_timestamp_seconds",
+    "quorate_task_revision_behind_since_timestamp_seconds",
     "quorate_pause_info",
     "quorate_messages_refused_total",
     "quorate_gossip_errors_total",
@@ -80,6 +81,7 @@ fn report() -> TaskReport {
             reason: ObstacleKind::Queued.self_clearing(""),
             is_overdue: false,
             warning: None,
+            current_revision: Some((ObstacleKind::Queued, time)),
         }),
         source: String::new(),
         providers: Vec::new(),

@@ -164,10 +164,7 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
         help,
         per_task(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))),
     )?;
-    let behind = snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.out_of_sync.as_ref()?)));
-    let behind = behind.map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.timestamp()));
-    let help = "Time the task went out of sync, in Unix seconds, by task and obstacle; absent while it is in sync";
-    labeled_gauge(out, "task_behind_since_timestamp_seconds", help, behind)?;
+    encode_out_of_sync_times(out, snapshot)?;
     let help = "1 if an out-of-sync task needs operator action or has exceeded `warn_behind`, by task";
     let needs_attention =
         |task: &TaskReport| task.out_of_sync.as_ref().map(|it| i64::from(it.needs_attention() || it.is_overdue));
@@ -188,6 +185,20 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
         encode_executors(out, snapshot)?;
     }
     encode_sources(out, snapshot)
+}
+
+/// Encodes since when and why tasks are out of sync.
+fn encode_out_of_sync_times(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+    let behind = || snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.out_of_sync.as_ref()?)));
+    let times = behind().map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.timestamp()));
+    let help = "Time the task went out of sync, in Unix seconds, by task and obstacle; absent while it is in sync";
+    labeled_gauge(out, "task_behind_since_timestamp_seconds", help, times)?;
+    let times = behind().filter_map(|(task, it)| {
+        it.current_revision.map(|(kind, since)| ([("task", task), ("reason", kind.name())], since.timestamp()))
+    });
+    let help = "Time the current revision went out of sync, in Unix seconds, by task and obstacle; present only while \
+         `revision-rejected` or `files-wait` hides that obstacle";
+    labeled_gauge(out, "task_revision_behind_since_timestamp_seconds", help, times)
 }
 
 /// Encodes the task source metrics.

@@ -3,13 +3,14 @@
 use chrono::{DateTime, Local, TimeDelta};
 
 use super::TaskState;
+use crate::task::obstacle::WaitKind;
 use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, Timestamp, Warning};
-use crate::task::{Obstacle, TaskOutput};
+use crate::task::{Obstacle, ObstacleKind, TaskOutput};
 
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
 pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
     if let Some(since) = task_state.history.saved().sync.out_of_sync_since()
-        && let Some(reason) = task_state.out_of_sync_reason()
+        && let Some(reason) = task_state.out_of_sync_reason(|_| true)
     {
         mark_out_of_sync(task_state, since, reason, now)
     } else {
@@ -38,6 +39,7 @@ fn mark_out_of_sync(
 ) -> Option<TaskOutput> {
     let warn_after =
         TimeDelta::from_std(task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND)).ok();
+    let current_revision = reason.kind.is_about_edit().then(|| current_revision_status(task_state, since)).flatten();
     let sync = task_state.history.sync_mut();
     sync.warn_timer_start = if reason.is_intentional() {
         None
@@ -46,8 +48,8 @@ fn mark_out_of_sync(
     };
     let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add_signed(warn_after?));
     let warning = Warning { since, reason: reason.kind.name().to_owned() };
-    let mut status =
-        OutOfSync { since: since.time(), reason, is_overdue: overdue_at.is_some_and(|at| at <= now), warning: None };
+    let is_overdue = overdue_at.is_some_and(|at| at <= now);
+    let mut status = OutOfSync { since: since.time(), reason, is_overdue, warning: None, current_revision };
     let should_warn = match sync.warning.as_ref().filter(|last| last.since == since) {
         None => status.needs_attention() || status.is_overdue,
         Some(last) => status.needs_attention() && *last != warning,
@@ -60,4 +62,12 @@ fn mark_out_of_sync(
     task_state.out_of_sync = Some(status);
     task_state.next_pass_at = overdue_at.filter(|at| *at > now);
     notification
+}
+
+/// Returns why and since when a task would be out of sync without its rejected or pending edit.
+fn current_revision_status(task_state: &TaskState, since: Timestamp) -> Option<(ObstacleKind, DateTime<Local>)> {
+    let kind = task_state.out_of_sync_reason(|kind| !kind.is_about_edit())?.kind;
+    // An obstacle that puts the task out of sync by itself shares its stored start time with the edit.
+    let differs_since = task_state.history.saved().sync.differs_since;
+    Some((kind, differs_since.filter(|_| kind.wait_kind() != WaitKind::OutOfSync).unwrap_or(since).time()))
 }

@@ -132,10 +132,10 @@ impl TaskState {
     ///
     /// The first obstacle that needs an operator's decision takes precedence, because resuming the cluster or waiting
     /// for a window would not help. If there is none, or its command is blocked, the first obstacle in table order is
-    /// used.
-    pub(super) fn out_of_sync_reason(&self) -> Option<Obstacle> {
+    /// used. Only the kinds that pass `filter` are considered.
+    pub(super) fn out_of_sync_reason(&self, filter: fn(ObstacleKind) -> bool) -> Option<Obstacle> {
         let mut obstacles = self.visible_obstacles();
-        obstacles.retain(|obstacle| self.keeps_out_of_sync(obstacle.kind));
+        obstacles.retain(|obstacle| filter(obstacle.kind) && self.keeps_out_of_sync(obstacle.kind));
         let mut actionable = obstacles.iter().take_while(|it| it.command().is_some() || !it.kind.blocks_commands());
         let reason = actionable.find(|obstacle| self.needs_decision(obstacle)).or(obstacles.first())?;
         Some(self.defer_approval(reason.clone()))

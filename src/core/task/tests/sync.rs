@@ -209,6 +209,45 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
 }
 
 #[test]
+fn an_edit_does_not_hide_the_status_of_the_current_revision() {
+    for edit in [
+        ObstacleKind::RevisionRejected.cleared_by("go back", "it is not valid"),
+        ObstacleKind::FilesWait.cleared_by("reload", "it is not loaded"),
+        ObstacleKind::FilesWait.self_clearing("another agent is missing it"),
+    ] {
+        let mut world = World::in_sync(balancer());
+        world.tasks.obstacles().set_obstacle(&"a".into(), edit.clone());
+        world.drain();
+        let edited = world.now.wall;
+        let current_revision = |world: &World| {
+            assert_eq!((world.reason("a"), world.since()), (Some(edit.kind.name()), Some(edited)));
+            world.report("a").out_of_sync.unwrap().current_revision
+        };
+        assert_eq!(current_revision(&world), None);
+
+        world.pass(60.0);
+        let changed = world.now.wall;
+        world.web(&["w1", "w2"]);
+        let start = world.started();
+        assert_eq!(current_revision(&world), Some((ObstacleKind::Running, changed)));
+        world.finish(&start, Outcome::Success);
+        assert_eq!(current_revision(&world), None);
+
+        world.tasks.inputs().handle_faults([(service("web"), QueryFault::new("refused".to_owned()))].into());
+        world.drain();
+        assert_eq!(current_revision(&world), Some((ObstacleKind::SourceFailing, edited)));
+        world.tasks.inputs().handle_faults(BTreeMap::new());
+
+        world.pass(60.0);
+        let changed = world.now.wall;
+        world.web(&["w1", "w2", "w3"]);
+        let start = world.started();
+        world.finish(&start, Outcome::Failure("down".to_owned()));
+        assert_eq!(current_revision(&world), Some((ObstacleKind::Failed, changed)));
+    }
+}
+
+#[test]
 fn a_failing_source_puts_tasks_behind_without_blocking_runs() {
     let mut world = World::in_sync(balancer());
     world.tasks.inputs().handle_faults([(service("web"), QueryFault::new("refused".to_owned()))].into());
