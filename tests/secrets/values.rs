@@ -187,3 +187,27 @@ fn a_sensitive_variable_is_never_shown() {
     assert!(said.contains("the task has no variable \"bb\"") && !said.contains("top-Hq2w"), "{said}");
     assert!(agent.stop().success());
 }
+
+#[test]
+fn a_secret_that_ansible_escapes_is_redacted_in_the_log_and_the_summary() {
+    let sandbox = Sandbox::new();
+    sandbox.file("secret", "p\u{e4}ss-Zr5hN8");
+    sandbox.file("result", r#"fatal: [lb]: FAILED! => {"msg": "denied: p\u00e4ss-Zr5hN8"}"#);
+    let agent = sandbox.start(
+        r#"task {
+  name = "lb"
+  command = ["sh", "-c", "cat result; exit 2"]
+  run_env { set { LOGIN = file("secret") } }
+  policy { retries = 0 }
+  condition "members" {}
+}
+"#,
+    );
+    agent.wait_leading();
+    assert_eq!(agent.event("lb")["success"], false);
+    let status = agent.json("/v1/cluster/tasks").to_string();
+    assert!(status.contains("lb failed: denied: (sensitive value)") && !status.contains("Zr5hN8"), "{status}");
+    let log = sandbox.run(&["task", "logs", &format!("-http-addr=http://{}", agent.addr), "lb"]);
+    let log = String::from_utf8_lossy(&log.stdout);
+    assert!(log.contains("denied: (sensitive value)") && !log.contains("Zr5hN8"), "{log}");
+}

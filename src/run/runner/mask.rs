@@ -2,20 +2,32 @@
 //!
 //! Output is parsed before it is redacted, because a secret can be any string, including `true` or a word in
 //! Terraform's messages.
+//!
+//! JSON can escape any character, and encoders differ in which ones they escape. Secrets are therefore also searched for
+//! in the unescaped output. Code that later decodes redacted output finds no secret in it.
+
+mod unescape;
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
-use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
+use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
 use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::REDACTED;
 use serde_json::Value;
+
+use self::unescape::Unescaped;
 
 /// Minimum length of a redacted value. Shorter values match too many words by chance.
 pub(super) const LENGTH_MIN: usize = 4;
 /// Minimum length for a line of a multiline secret to also be redacted on its own.
 const LINE_MIN: usize = 12;
+/// How often output is unescaped. A JSON string may contain JSON, such as an HTTP response in Ansible's result.
+const ESCAPE_LEVELS: usize = 4;
+/// The most that truncation leaves of one escaped character: a surrogate pair without its first backslash.
+const PARTIAL_ESCAPE_MAX: usize = r"ud83d\ude00".len();
 
 /// The strings to redact. The default redacts nothing.
 #[derive(Clone, Default)]
@@ -56,50 +68,42 @@ impl Mask {
 
     /// Replaces the secrets in these bytes.
     pub(super) fn redact<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        match &self.0 {
-            Some(matcher) if matcher.automaton.is_match(bytes) => {
-                let mut redacted = Vec::with_capacity(bytes.len());
-                matcher.automaton.replace_all_with_bytes(bytes, &mut redacted, |_, _, redacted| {
-                    redacted.extend_from_slice(REDACTED.as_bytes());
-                    true
-                });
-                Cow::Owned(redacted)
-            }
-            Some(_) | None => Cow::Borrowed(bytes),
-        }
+        let hits = self.hits(bytes);
+        if hits.is_empty() { Cow::Borrowed(bytes) } else { Cow::Owned(replace(bytes, &hits)) }
     }
 
     /// Drains and redacts the bytes that are safe to display from the front of a stream. The rest stays buffered,
     /// because it may be the start of a secret.
     pub(super) fn drain_redacted(&self, bytes: &mut Vec<u8>) -> Vec<u8> {
         let Some(matcher) = &self.0 else { return std::mem::take(bytes) };
-        let (mut redacted, mut offset) = (Vec::with_capacity(bytes.len()), 0);
-        loop {
-            let safe_end = matcher.partial_match_start(bytes, offset);
-            match matcher.automaton.find(Input::new(bytes.as_slice()).range(offset..)) {
-                Some(hit) if hit.start() < safe_end => {
-                    redacted.extend_from_slice(&bytes[offset..hit.start()]);
-                    redacted.extend_from_slice(REDACTED.as_bytes());
-                    offset = hit.end();
-                }
-                Some(_) | None => {
-                    redacted.extend_from_slice(&bytes[offset..safe_end]);
-                    bytes.drain(..safe_end);
-                    return redacted;
-                }
-            }
-        }
+        let (mut hits, partial_start) = (self.hits(bytes), matcher.partial_match_start(bytes, ESCAPE_LEVELS));
+        let complete_count = hits.partition_point(|hit| hit.end <= partial_start);
+        let safe_end = hits.drain(complete_count..).next().map_or(partial_start, |hit| hit.start.min(partial_start));
+        replace(bytes.drain(..safe_end).as_slice(), &hits)
     }
 
     /// Skips the longest possible secret suffix, because output truncated at the front may start in the middle of a
     /// secret.
     pub(super) fn skip_partial_secret<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         let Some(matcher) = &self.0 else { return bytes };
-        let max_suffix_len = matcher.max_pattern_len.saturating_sub(1).min(bytes.len());
+        let suffix_end = escaped_len(bytes, matcher.max_pattern_len - 1 + PARTIAL_ESCAPE_MAX, ESCAPE_LEVELS);
         // A secret that starts in the skipped part is skipped entirely.
-        let found = matcher.automaton.find_iter(bytes).take_while(|found| found.start() < max_suffix_len);
-        let offset = found.map(|found| found.end()).max().unwrap_or(0).max(max_suffix_len);
-        &bytes[offset..]
+        let last_skipped = self.hits(bytes).into_iter().rfind(|hit| hit.start < suffix_end);
+        &bytes[last_skipped.map_or(0, |hit| hit.end).max(suffix_end)..]
+    }
+
+    /// Returns the positions of the secrets, in order and without overlaps.
+    fn hits(&self, bytes: &[u8]) -> Vec<Range<usize>> {
+        let mut hits = self.0.as_ref().map_or_else(Vec::new, |matcher| matcher.find(bytes, ESCAPE_LEVELS));
+        hits.stable_sort_by_key(|hit| hit.start);
+        hits.dedup_by(|hit, previous| {
+            let overlaps = hit.start < previous.end;
+            if overlaps {
+                previous.end = previous.end.max(hit.end);
+            }
+            overlaps
+        });
+        hits
     }
 
     /// Like [`Self::redact`], for text.
@@ -109,8 +113,7 @@ impl Mask {
 
     /// Returns the secrets that occur in `text`, with the escaping that they have there.
     pub(super) fn find(&self, text: &str) -> Vec<String> {
-        let hits = self.0.iter().flat_map(|matcher| matcher.automaton.find_iter(text));
-        hits.map(|hit| text[hit.range()].to_owned()).collect()
+        self.hits(text.as_bytes()).into_iter().map(|hit| text[hit].to_owned()).collect()
     }
 
     /// Redacts a plan's changes, preserving Terraform's JSON keys and actions.
@@ -164,22 +167,56 @@ impl quorate_terraform::run::Redact for Mask {
 }
 
 impl SecretMatcher {
-    /// Returns the offset, at or after `offset`, of the longest suffix of `bytes` that could be the start of a secret,
-    /// or the length of `bytes` if there is none.
-    fn partial_match_start(&self, bytes: &[u8], offset: usize) -> usize {
-        let earliest_start = bytes.len().saturating_sub(self.max_pattern_len.saturating_sub(1)).max(offset);
+    /// Returns the positions of the secrets that are escaped up to `levels` times.
+    fn find(&self, bytes: &[u8], levels: usize) -> Vec<Range<usize>> {
+        let mut hits: Vec<_> = self.automaton.find_iter(bytes).map(|hit| hit.range()).collect();
+        if let Some(text) = unescape(bytes, levels) {
+            let escaped_hits = self.find(&text.bytes, levels - 1).into_iter();
+            hits.extend(escaped_hits.map(|hit| text.source_offset(hit.start)..text.source_offset(hit.end)));
+        }
+        hits
+    }
+
+    /// Returns the offset of the longest suffix of `bytes` that could be the start of a secret that is escaped up to
+    /// `levels` times, or the length of `bytes` if there is none.
+    fn partial_match_start(&self, bytes: &[u8], levels: usize) -> usize {
+        let escaped_start = unescape(bytes, levels)
+            .map_or(bytes.len(), |text| text.source_offset(self.partial_match_start(&text.bytes, levels - 1)));
+        let earliest_start = bytes.len().saturating_sub(self.max_pattern_len - 1);
         let is_secret_prefix = |suffix: &[u8]| {
             let index = self.patterns.partition_point(|pattern| pattern.as_bytes() < suffix);
             let extends_suffix =
                 |pattern: &String| pattern.len() > suffix.len() && pattern.as_bytes().starts_with(suffix);
             self.patterns.iter().skip(index).take(2).any(extends_suffix)
         };
-        (earliest_start..bytes.len()).find(|start| is_secret_prefix(&bytes[*start..])).unwrap_or(bytes.len())
+        (earliest_start..escaped_start).find(|start| is_secret_prefix(&bytes[*start..])).unwrap_or(escaped_start)
     }
 }
 
-/// Returns the forms of a secret to search for: the value itself, its JSON, Go JSON and HCL encodings, and its long
-/// lines.
+fn unescape(bytes: &[u8], levels: usize) -> Option<Unescaped> {
+    if levels == 0 { None } else { Unescaped::new(bytes) }
+}
+
+/// Returns the length of the prefix that has `length` bytes after it is unescaped `levels` times.
+fn escaped_len(bytes: &[u8], length: usize, levels: usize) -> usize {
+    match unescape(bytes, levels) {
+        Some(text) => text.source_offset(escaped_len(&text.bytes, length, levels - 1)),
+        None => length.min(bytes.len()),
+    }
+}
+
+fn replace(bytes: &[u8], hits: &[Range<usize>]) -> Vec<u8> {
+    let (mut redacted, mut offset) = (Vec::with_capacity(bytes.len()), 0);
+    for hit in hits {
+        redacted.extend_from_slice(&bytes[offset..hit.start]);
+        redacted.extend_from_slice(REDACTED.as_bytes());
+        offset = hit.end;
+    }
+    redacted.extend_from_slice(&bytes[offset..]);
+    redacted
+}
+
+/// Returns the forms of a secret to search for: the value itself, its HCL encoding, and its long lines.
 fn secret_encodings(secret: &str) -> Vec<String> {
     let lines = secret.lines().map(str::trim).filter(|line| line.len() >= LINE_MIN && *line != secret);
     let mut encodings: Vec<String> = lines.map(ToOwned::to_owned).collect();
@@ -188,10 +225,6 @@ fn secret_encodings(secret: &str) -> Vec<String> {
     }
     encodings.push(secret.to_owned());
     encodings.push(secret.trim().to_owned());
-    let json = serde_json::to_string(secret).unwrap_or_default();
-    let json = unquoted(&json).to_owned();
-    encodings.push(json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026"));
-    encodings.push(json);
     let hcl = quorate_terraform::hcl::quoted(secret);
     encodings.push(unquoted(&hcl).to_owned());
     encodings.retain(|pattern| pattern.len() >= LENGTH_MIN);
@@ -219,6 +252,66 @@ mod tests {
         check(&["${x}abc"], r#"x = "$${x}abc""#, r#"x = "(sensitive value)""#);
         check(&["hunter2", "hunter22"], "hunter22", "(sensitive value)");
         check(&["a.c*"], "abcc a.c*", "abcc (sensitive value)");
+    }
+
+    const SECRET: &str = "pä<ss>/\"w\\😀\n&rd";
+    /// [`SECRET`] as Python, Go, PHP and .NET encode it, and with every character escaped.
+    const ENCODED: [&str; 5] = [
+        r#"p\u00e4<ss>/\"w\\\ud83d\ude00\n&rd"#,
+        r#"pä\u003css\u003e/\"w\\😀\n\u0026rd"#,
+        r#"p\u00e4<ss>\/\"w\\\ud83d\ude00\n&rd"#,
+        r"p\u00E4\u003Css\u003E/\u0022w\\\uD83D\uDE00\n\u0026rd",
+        r"\u0070\u00e4\u003c\u0073\u0073\u003e\u002f\u0022\u0077\u005c\uD83D\ude00\u000a\u0026\u0072\u0064",
+    ];
+
+    /// Each encoding, also inside one and two more JSON strings.
+    fn encoded_secrets() -> impl Iterator<Item = String> {
+        let escape_again = |text: &String| Some(unquoted(&Value::from(text.as_str()).to_string()).to_owned());
+        ENCODED.into_iter().flat_map(move |text| std::iter::successors(Some(text.to_owned()), escape_again).take(3))
+    }
+
+    #[test]
+    fn a_secret_is_hidden_in_every_json_encoding_and_the_other_escapes_are_kept() {
+        for encoded in encoded_secrets() {
+            let around = |text: &str| format!(r"C:\dir \\ \ud83d \u00e4{text}\n\u00");
+            check(&[SECRET], &around(&encoded), &around(REDACTED));
+        }
+        check(&["key\nMIIE/vAI+BADANBg\nend"], r"> MIIE\/vAI\u002BBADANBg\n", r"> (sensitive value)\n");
+        check(&["north"], r"C:\north", r"C:\(sensitive value)");
+        check(&[r"abc\"], r#""abc\\""#, r#""(sensitive value)""#);
+    }
+
+    #[test]
+    fn an_escaped_secret_is_hidden_wherever_the_output_is_split_or_truncated() {
+        let mask = Mask::new(&[SECRET.to_owned()]).unwrap();
+        let padding = ".".repeat(40);
+        for encoded in encoded_secrets() {
+            let message = format!("{encoded}{padding}{encoded}\\");
+            let expected = format!("{REDACTED}{padding}{REDACTED}\\");
+            for step in 1..encoded.len() {
+                assert_eq!(redact_in_chunks(&mask, &message, step), expected, "{encoded} {step}");
+                let rest = mask.redact(mask.skip_partial_secret(&message.as_bytes()[step..]));
+                assert!(expected.as_bytes().ends_with(&rest) && rest.starts_with(b"."), "{encoded} {step}");
+            }
+        }
+    }
+
+    fn redact_in_chunks(mask: &Mask, message: &str, step: usize) -> String {
+        let (mut bytes, mut redacted) = (Vec::new(), Vec::new());
+        for chunk in message.as_bytes().chunks(step) {
+            bytes.extend_from_slice(chunk);
+            redacted.extend(mask.drain_redacted(&mut bytes));
+        }
+        String::from_utf8([&redacted, &*mask.redact(&bytes)].concat()).unwrap()
+    }
+
+    #[test]
+    fn the_summary_of_an_ansible_failure_has_no_secret() {
+        let mask = Mask::new(&[SECRET.to_owned()]).unwrap();
+        for encoded in encoded_secrets() {
+            let output = mask.redact_text(&format!(r#"fatal: [lb]: FAILED! => {{"msg": "n\u00f6 {encoded}"}}"#));
+            assert_eq!(quorate_report::error_summary::summarize(&output), format!("lb failed: nö {REDACTED}"));
+        }
     }
 
     #[test]
@@ -261,7 +354,7 @@ mod tests {
             assert!(whole.ends_with(&redacted), "{cut}: {redacted}");
         }
         let redacted = mask.redact(mask.skip_partial_secret(&message.as_bytes()[25..])).into_owned();
-        assert_eq!(redacted, b", and more than long enough; (sensitive value) it is");
+        assert_eq!(redacted, b"more than long enough; (sensitive value) it is");
         assert_eq!(Mask::default().skip_partial_secret(b"x"), b"x");
     }
 

@@ -49,15 +49,15 @@ mod tests {
         let mut kept = OutputTail::default();
         kept.push(b"pw=hunter2", 0);
         assert_eq!(shown(&kept), b"pw=(sensitive value)");
-        // The secret's last two bytes stay in the buffer. Six bytes are skipped, the maximum length of a partial
-        // secret.
+        // The secret's last two bytes stay in the buffer. The maximum length of a partial secret is skipped: six
+        // bytes, and eleven for a partial escape.
         kept.push(&vec![b'x'; OUTPUT_MAX - 2], 0);
         let hidden = shown(&kept);
-        assert!(hidden.iter().all(|byte| *byte == b'x') && hidden.len() == OUTPUT_MAX - 6, "{}", hidden.len());
+        assert!(hidden.iter().all(|byte| *byte == b'x') && hidden.len() == OUTPUT_MAX - 17, "{}", hidden.len());
 
         let mut kept = OutputTail::default();
         kept.push(b"pw=hun", 0);
-        kept.push(b"er2, and hunter2", 1);
+        kept.push(b"er2, some more, and hunter2", 1);
         assert_eq!(shown(&kept), b"nd (sensitive value)");
         kept.push(b"", 1);
         assert!(shown(&kept).is_empty());
