@@ -22,7 +22,7 @@ use super::span::SourceFile;
 use super::task_keys::FILE_ONLY;
 use super::task_object::to_unredacted_object;
 use super::tree::Kind;
-use super::{Diagnostic, Report, parse, repeated};
+use super::{Diagnostic, Report, parse, repeated, templates};
 
 /// Suffixes of Terraform's own files, which may be in the same directory as task files.
 const TERRAFORM_SUFFIXES: [&str; 4] = [".tfvars.json", ".tf.json", ".terraform.lock.hcl", ".tftest.hcl"];
@@ -147,6 +147,7 @@ fn parse_tasks(files: &[Arc<SourceFile>], mut problems: Diagnostics) -> Result<(
     for file in files {
         match parse(file) {
             Ok(mut object) => {
+                templates::warn_unparsed(&object, &mut problems);
                 repeated::deduplicate(&mut object, &mut problems);
                 for ignored_entry in object.entries.iter().filter(|entry| !entry.key.eq_ignore_ascii_case("task")) {
                     let warning = Diagnostic::warning(format!("`{}` is not sent: only the task is", ignored_entry.key));

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_terraform::template::{is_template, is_template_variable, looks_like_template, variables};
+use quorate_terraform::literal::is_constant;
+use quorate_terraform::template::{ignored_error, is_template, is_template_variable, looks_like_template, variables};
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::settings::EnvNames;
@@ -37,46 +38,69 @@ const RUN_TEMPLATE_KEYS: [&[&str]; 8] = [
 
 /// Rejects misplaced templates, and adds the environment variables that the others read to `names`.
 pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Diagnostics) {
-    check_object(file, &mut Vec::new(), names, problems);
+    visit_object(file, &mut Vec::new(), &mut |text, node, path| {
+        if is_template(text) {
+            check_template(text, node, path, names, problems);
+        }
+    });
+    warn_unparsed(file, problems);
 }
 
-fn check_object<'a>(object: &'a Object, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Diagnostics) {
+/// Warns about the strings that would read a value if they could be parsed, and are used as plain text instead.
+pub(super) fn warn_unparsed(file: &Object, problems: &mut Diagnostics) {
+    visit_object(file, &mut Vec::new(), &mut |text, node, path| {
+        let Some(error) = ignored_error(text) else { return };
+        let allows_templates = if has_prefix(path, &["task"]) {
+            has_prefix(path, &["task", "run_env", "set"])
+                || has_prefix(path, &["task", "variables"]) && !is_constant(text)
+        } else {
+            AGENT_SECRET_KEYS.iter().chain(&RUN_TEMPLATE_KEYS).any(|prefix| has_prefix(path, prefix))
+        };
+        if allows_templates {
+            let message = format!("`{}` is used as plain text, because its template cannot be parsed", path.join("."));
+            problems.add(Diagnostic::warning(message).at(&node.span, "not evaluated").help(error.to_string()));
+        }
+    });
+}
+
+/// A callback that receives a string, its node, and the keys and labels that lead to it.
+type Visit<'a> = dyn FnMut(&str, &Value, &[&str]) + 'a;
+
+fn visit_object<'a>(object: &'a Object, path: &mut Vec<&'a str>, visit: &mut Visit<'_>) {
     for entry in &object.entries {
         path.push(&entry.key);
-        check_value(&entry.value, path, names, problems);
+        visit_value(&entry.value, path, visit);
         path.pop();
     }
 }
 
-fn check_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Diagnostics) {
+fn visit_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, visit: &mut Visit<'_>) {
     match &node.kind {
-        Kind::Text(text) if is_template(text) => check_template(text, node, path, names, problems),
-        Kind::List(items) => items.iter().for_each(|item| check_value(item, path, names, problems)),
-        Kind::Object(inner) => check_object(inner, path, names, problems),
-        Kind::Null | Kind::Bool(_) | Kind::Number(_) | Kind::Text(_) => {}
+        Kind::Text(text) => visit(text, node, path),
+        Kind::List(items) => items.iter().for_each(|item| visit_value(item, path, visit)),
+        Kind::Object(inner) => visit_object(inner, path, visit),
+        Kind::Null | Kind::Bool(_) | Kind::Number(_) => {}
     }
+}
+
+fn has_prefix(path: &[&str], prefix: &[&str]) -> bool {
+    path.len() >= prefix.len()
+        && path.iter().zip(prefix).all(|(actual, expected)| *expected == "*" || actual.eq_ignore_ascii_case(expected))
 }
 
 /// Records the environment variables that a template reads, or rejects it if its key does not allow templates.
 fn check_template(text: &str, node: &Value, path: &[&str], names: &mut EnvNames, problems: &mut Diagnostics) {
-    let has_prefix = |prefix: &&[&str]| {
-        path.len() >= prefix.len()
-            && path
-                .iter()
-                .zip(prefix.iter())
-                .all(|(actual, expected)| *expected == "*" || actual.eq_ignore_ascii_case(expected))
-    };
-    if has_prefix(&&["task", "variables"][..]) && !is_template_variable(text) {
+    if has_prefix(path, &["task", "variables"]) && !is_template_variable(text) {
         return;
     }
     // The arguments of a program are plain text, which may be a template for that program.
-    if has_prefix(&&["inventory", "*", "command"][..]) {
+    if has_prefix(path, &["inventory", "*", "command"]) {
         return;
     }
     let env_variables: BTreeSet<String> = variables(text).into_iter().collect_set();
-    if AGENT_SECRET_KEYS.iter().any(|key_path| has_prefix(key_path) && key_path.len() == path.len()) {
+    if AGENT_SECRET_KEYS.iter().any(|key_path| has_prefix(path, key_path) && key_path.len() == path.len()) {
         names.agent_secrets.extend(env_variables);
-    } else if RUN_TEMPLATE_KEYS.iter().any(has_prefix) {
+    } else if RUN_TEMPLATE_KEYS.iter().any(|prefix| has_prefix(path, prefix)) {
         names.run_secrets.extend(env_variables);
     } else if looks_like_template(text) {
         let message = "templates are not supported here";

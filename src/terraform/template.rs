@@ -126,6 +126,11 @@ pub fn looks_like_template(text: &str) -> bool {
     parse::contains_template_call(text)
 }
 
+/// Returns why a string that calls a lookup function is not a template, and is therefore used as plain text.
+pub fn ignored_error(text: &str) -> Option<TemplateError> {
+    parse::ignored_error(text).map(TemplateError)
+}
+
 /// Whether a task variable's value is a template. A constant never is, regardless of what its strings contain.
 pub fn is_template_variable(text: &str) -> bool {
     text.contains("{{") && !literal::is_constant(text) && is_template(text)

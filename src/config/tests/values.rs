@@ -63,3 +63,40 @@ fn a_consul_filter_that_admits_critical_instances_has_a_warning() {
         assert_eq!(task_warnings::for_status(&settings.tasks[0], &settings), warnings);
     }
 }
+
+#[test]
+fn a_template_that_is_used_as_plain_text_has_a_warning_without_its_value() {
+    let text = r#""x{{ with env \"hunter2\" }}{{ . | trim }}{{ end }}""#;
+    let command = |inner: &str| task(&format!("command = [\"true\"] {inner}"));
+    for (config, key) in [
+        (command("run_env { set { A = TEXT } }"), Some("task.run_env.set.A")),
+        (task("module = \"m/x\" variables { v = TEXT }"), Some("task.variables.v")),
+        ("run_env { set { A = TEXT } }".to_owned(), Some("run_env.set.A")),
+        ("terraform_provider \"fw\" { user = [TEXT] }".to_owned(), Some("terraform_provider.fw.user")),
+        ("driver \"terraform\" { backend \"pg\" { a = TEXT } }".to_owned(), Some("driver.terraform.backend.pg.a")),
+        ("consul { token = TEXT }".to_owned(), Some("consul.token")),
+        // These are never templates.
+        (task("command = [\"echo\", TEXT]"), None),
+        (command("description = TEXT"), None),
+        (task(r#"module = "m/x" variables { v = "\"{{ with env `A` }}\"" }"#), None),
+    ] {
+        let settings = good(&config.replace("TEXT", text));
+        let warnings = settings.metadata.warnings.iter().filter(|it| it.message.contains("plain text"));
+        let shown: Vec<String> = warnings.map(|it| it.render(false, 500)).collect();
+        assert_eq!(shown.len(), usize::from(key.is_some()), "{config}: {shown:?}");
+        let Some(key) = key else { continue };
+        assert!(shown[0].contains(&format!("`{key}`")) && shown[0].contains("`trim` is not supported"), "{shown:?}");
+        assert!(!shown[0].contains("hunter2"), "{shown:?}");
+        let for_task = task_warnings::for_configured("t", &settings);
+        assert_eq!(for_task.iter().any(|it| it.contains("plain text")), key.starts_with("task."), "{config}");
+    }
+}
+
+#[test]
+fn a_task_file_has_the_warning_about_a_template_that_is_used_as_plain_text() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = task(r#"module = "m/x" variables { v = "x{{ with env `A` }}" }"#);
+    std::fs::write(dir.path().join("t.hcl"), text).unwrap();
+    let warnings = crate::task_file::task_file(Path::new("t.hcl"), dir.path()).unwrap().warnings;
+    assert!(warnings.iter().any(|it| it.message.contains("`task.variables.v` is used as plain text")), "{warnings:?}");
+}

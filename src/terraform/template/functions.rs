@@ -20,7 +20,7 @@ pub(super) struct Function {
 const UNBOUNDED: usize = usize::MAX;
 
 /// The functions that read an external value, each with its minimum and maximum argument count.
-const LOOKUP_FUNCTIONS: [(&str, usize, usize); 7] = [
+pub(super) const LOOKUP_FUNCTIONS: [(&str, usize, usize); 7] = [
     ("env", 1, 1),
     ("envOrDefault", 2, 2),
     ("file", 1, 1),

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::Value;
 
-use super::functions::Function;
+use super::functions::{Function, LOOKUP_FUNCTIONS};
 
 /// The maximum nesting depth of blocks and parentheses.
 const DEPTH_MAX: usize = 32;
@@ -81,6 +81,15 @@ pub(super) enum Term {
 static TEMPLATE_CALL: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r#"\{\{-?\s*(env|file|key|keyOrDefault|with secret)\s+["`]"#).ok());
 
+/// Matches a call of a lookup function in text that may not parse. Placeholders such as Jinja's `{{ key }}` and
+/// `{{ env | upper }}` have no argument, so they do not match.
+static LOOKUP_CALL: LazyLock<Option<Regex>> = LazyLock::new(|| {
+    let name = LOOKUP_FUNCTIONS.map(|(name, ..)| name).join("|");
+    let command_start = r"\{\{-?(?:[^}]*(?:[(=]|\b(?:if|range|with)\s))?\s*";
+    let argument = r#"\s*["'`($]|\s+\.|\s+[\w/-]+\s*\}\}"#;
+    Regex::new(&format!(r"{command_start}(?:{name})(?:{argument})|\{{\{{[^}}]*\|\s*(?:{name})\b")).ok()
+});
+
 /// Whether a string is intended as a template, even if it has errors.
 pub(super) fn contains_template_call(text: &str) -> bool {
     text.contains("{{") && TEMPLATE_CALL.as_ref().is_some_and(|pattern| pattern.is_match(text))
@@ -92,16 +101,26 @@ pub(super) fn template(text: &str) -> Result<Option<Vec<Node>>, String> {
     if !text.contains("{{") {
         return Ok(None);
     }
-    let mut parser = Parser { remaining: text, depth: 0, loop_depth: 0, variables: vec!["$"] };
-    let nodes = parser.nodes().and_then(|(nodes, end)| match end {
-        Terminator::EndOfInput => Ok(nodes),
-        Terminator::End => Err("{{ end }} without a block".to_owned()),
-        Terminator::Else => Err("{{ else }} without a block".to_owned()),
-    });
+    let nodes = parse(text);
     if contains_template_call(text) {
         return nodes.map(Some);
     }
     Ok(nodes.ok().filter(|nodes| calls(nodes).iter().any(|call| call.function.is_lookup())))
+}
+
+/// Returns the syntax error because of which [`template`] takes a string for plain text, if it calls a lookup function.
+pub(super) fn ignored_error(text: &str) -> Option<String> {
+    let calls_lookup = text.contains("{{") && LOOKUP_CALL.as_ref().is_some_and(|pattern| pattern.is_match(text));
+    if calls_lookup && !contains_template_call(text) { parse(text).err() } else { None }
+}
+
+fn parse(text: &str) -> Result<Vec<Node>, String> {
+    let mut parser = Parser { remaining: text, depth: 0, loop_depth: 0, variables: vec!["$"] };
+    parser.nodes().and_then(|(nodes, end)| match end {
+        Terminator::EndOfInput => Ok(nodes),
+        Terminator::End => Err("{{ end }} without a block".to_owned()),
+        Terminator::Else => Err("{{ else }} without a block".to_owned()),
+    })
 }
 
 /// Returns all function calls, including those in branches that are not taken.

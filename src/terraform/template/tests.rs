@@ -248,3 +248,32 @@ fn with(args: &Value) -> Settings {
     };
     Settings { providers: vec![provider], ..Settings::default() }
 }
+
+#[test]
+fn plain_text_has_an_ignored_error_only_if_it_calls_a_lookup_function() {
+    for text in [
+        r#"{{ with env "HOME" }}{{ . | trim }}{{ end }}"#,
+        r#"{{- if keyExists "a" }}on"#,
+        r#"{{ envOrDefault "A" "b" | quote }}"#,
+        r#"{{ $s := secret "kv/a" }}{{ $t.Data }}"#,
+        r#"a{{ trim (file "/a") }}"#,
+        "{{ with\n  secret (print .a) }}",
+        r#"{{ "HOME" | env | trim }}"#,
+        "{{ key $path }}",
+        "{{ env 'HOME' }}",
+        "{{ env HOME }}",
+    ] {
+        assert!(!is_template(text) && ignored_error(text).is_some(), "{text}");
+    }
+    for text in [
+        r#"{{ with env "HOME" }}{{ . }}{{ end }}"#,
+        // This one is rejected instead.
+        r#"{{ env "HOME" | trim }}"#,
+        "{{ key }} {{ env | upper }} {{ file.name }} {{ secret if a else b }} {{ a | keys }}",
+        "{{ lookup('env', 'HOME') }} {{ item.key ('a') }}",
+        r#"{{ .Values.env "a" | quote }} {{ monkey "a" }}"#,
+        r#"{{ a }} with env "HOME" | file"#,
+    ] {
+        assert_eq!(ignored_error(text), None, "{text}");
+    }
+}
