@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_agent::settings::{ConfigOnDisk, Reload, ReloadError, ReloadedConfig};
-use quorate_config::{Overrides, REPORT_WIDTH, Settings};
+use quorate_config::{Overrides, REPORT_WIDTH, Settings, Severity};
 use quorate_core::definition::TaskSpec;
 use quorate_terraform::revision::VariableFiles;
 
@@ -72,6 +72,7 @@ impl ConfigReloader {
             &environment.cwd,
         )
         .map_err(|report| ReloadError(report.render(false, REPORT_WIDTH)))?;
+        settings.metadata.warnings.iter().filter(|it| it.severity == Severity::Warning).for_each(super::log_diagnostic);
         if !settings.metadata.is_id_configured {
             settings.id = self.running.id.clone(); // A restart would also keep this ID.
         }

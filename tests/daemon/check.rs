@@ -256,3 +256,16 @@ fn only_an_agent_that_may_run_a_task_needs_its_secret_files() {
         assert_eq!(test_support::stdout(&out).contains("cannot run"), is_reported, "{out:?}");
     }
 }
+
+#[test]
+fn a_reload_logs_the_warnings_of_the_configuration() {
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start("");
+    agent.wait_leading();
+    let settings = "command = [\"true\"]\n run_env { set { A = \"{{ with env `hunter2` }}\" } }";
+    let task = MODULE.replace("module = \"./module\"", settings);
+    sandbox.file("agent.hcl", std::fs::read_to_string(sandbox.path("agent.hcl")).unwrap() + &task);
+    assert!(sandbox.run(&["reload", "-http-addr", &format!("http://{}", agent.addr)]).status.success());
+    agent.wait_log("`task.run_env.set.A` is used as plain text");
+    assert!(!agent.log().contains("hunter2"));
+}
