@@ -14,6 +14,8 @@ use crate::inventory::client::nullable;
 pub(super) enum ParseError {
     #[error("exceeds the limit of {} MiB when its aliases are expanded", size::BYTES_MAX >> 20)]
     TooLarge,
+    #[error("exceeds the limit of 128 levels of nesting")]
+    TooDeep,
     #[error("is invalid{}", position(.0))]
     Invalid(#[from] Error),
 }
