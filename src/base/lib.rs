@@ -8,6 +8,7 @@ pub mod journal;
 pub mod listener;
 pub mod plain_text;
 pub mod runtime;
+pub mod script;
 pub mod secret;
 pub mod text_file;
 pub mod tls;

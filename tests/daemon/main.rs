@@ -12,6 +12,7 @@ mod files;
 mod input;
 mod inventory;
 mod large;
+mod line_endings;
 mod many_tasks;
 mod pools;
 mod process;

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::process::Stdio;
 
+use quorate_base::{runtime, script};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -13,6 +14,17 @@ const OUTPUT_MAX: usize = 512;
 
 /// Runs the command to completion. It is killed if the future is dropped.
 pub(super) async fn run(
+    argv: &[String],
+    environment: &[(OsString, OsString)],
+    notification: &Notification,
+) -> Result<(), String> {
+    let Err(error) = execute(argv, environment, notification).await else { return Ok(()) };
+    let (argv, path) = (argv.to_vec(), environment.iter().rfind(|(name, _)| name == "PATH").cloned());
+    let has_crlf = runtime::spawn_blocking(move || script::has_crlf(&argv, &path.unwrap_or_default().1)).await;
+    Err(if has_crlf.unwrap_or(false) { format!("{error} ({})", script::CRLF_ADVICE) } else { error })
+}
+
+async fn execute(
     argv: &[String],
     environment: &[(OsString, OsString)],
     notification: &Notification,
@@ -81,5 +93,14 @@ mod tests {
         let refused = run(&shell("cat >/dev/null; echo no pager >&2; exit 3"), &[], &sample()).await.unwrap_err();
         assert!(refused.contains("exit status: 3: no pager"), "{refused}");
         assert!(run(&["/nowhere".to_owned()], &[], &sample()).await.unwrap_err().starts_with("/nowhere: "));
+    }
+
+    #[tokio::test]
+    async fn the_error_of_a_script_with_crlf_line_endings_says_so() {
+        let script = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&script, "cat >/dev/null;\r\n").unwrap();
+        let argv = ["/bin/sh".to_owned(), script.path().display().to_string()];
+        let error = run(&argv, &[], &sample()).await.unwrap_err();
+        assert!(error.contains("CRLF line endings"), "{error}");
     }
 }

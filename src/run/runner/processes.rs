@@ -56,6 +56,8 @@ pub(super) struct ProcessResult {
     mask: Mask,
     /// Whether any of the run's processes was OOM-killed.
     pub(super) out_of_memory: bool,
+    /// A likely cause of the failure that the output does not show.
+    pub(super) advice: Option<&'static str>,
 }
 
 impl ProcessResult {
@@ -72,6 +74,9 @@ impl ProcessResult {
         let has_both = [&self.stdout, &self.stderr].iter().all(|stream| !stream.trim_ascii().is_empty());
         if has_both && is_cause_on_stdout(&String::from_utf8_lossy(&self.stdout), &output) {
             output.extend(["\n", String::from_utf8_lossy(&self.mask.redact(&self.stdout)).trim()]);
+        }
+        if let Some(advice) = self.advice {
+            output.extend([if output.is_empty() { "" } else { "\n" }, advice]);
         }
         let tail = &output[output.ceil_char_boundary(output.len().saturating_sub(ERROR_TAIL))..];
         if tail.is_empty() { text.to_owned() } else { format!("{text}: {tail}") }
@@ -279,6 +284,7 @@ impl Process<'_> {
                             stderr,
                             mask: mask.clone(),
                             out_of_memory,
+                            advice: None,
                         }),
                     };
                 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_base::clock;
+use quorate_base::{clock, runtime, script};
 use quorate_core::state::Token;
 use quorate_core::task::{RunKind, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
@@ -26,6 +26,9 @@ use super::secrets::RunSecrets;
 use super::terminated;
 use crate::logs::{LiveLog, Logs};
 use crate::traces::{Span, Traces};
+
+/// Timeout for checking the line endings of a script that failed.
+const SCRIPT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The context of an attempt whose revision and secrets are resolved.
 pub(super) struct RunContext<'a> {
@@ -123,8 +126,23 @@ impl RunContext<'_> {
     ) -> Result<ProcessResult, AttemptError> {
         let span = self.span(name);
         propagate_trace(&mut spawn.env, &span);
-        let result = self.exec(spawn, OutputKind::Text, &mut |_, _, _| {}).await;
+        let (argv, path) = (spawn.argv.clone(), spawn.env.iter().rfind(|(name, _)| name == "PATH").cloned());
+        let mut result = self.exec(spawn, OutputKind::Text, &mut |_, _, _| {}).await;
         end_span(span, &result, &[0]);
+        let has_crlf = async || {
+            let check = move || script::has_crlf(&argv, &path.unwrap_or_default().1);
+            // The script's file system may hang.
+            matches!(tokio::time::timeout(SCRIPT_CHECK_TIMEOUT, runtime::spawn_blocking(check)).await, Ok(Ok(true)))
+        };
+        match &mut result {
+            Ok(ProcessResult { cause: ExitCause::Natural, exit, advice, .. }) if *exit != Exit::Code(0) => {
+                *advice = has_crlf().await.then_some(script::CRLF_ADVICE);
+            }
+            Err(AttemptError::Failed(reason)) => {
+                reason.extend(has_crlf().await.then(|| format!("\n{}", script::CRLF_ADVICE)));
+            }
+            _ => {}
+        }
         result
     }
 

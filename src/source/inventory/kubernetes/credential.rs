@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::access::{ClientConfig, bearer};
 use crate::inventory::lister::{Failure, PollEnvironment};
+use crate::inventory::program::with_crlf_advice;
 
 /// A credential is replaced this long before it expires, so that it lasts for a poll.
 const EXPIRY_MARGIN: TimeDelta = TimeDelta::seconds(30);
@@ -54,7 +55,10 @@ impl CredentialCache {
             return Ok(credential.clone());
         }
         let with_context = |failure: Failure| failure.with_advice("this is the kubeconfig's credential plugin");
-        let output = environment.run(&plugin.argv, &plugin.variables).await.map_err(with_context)?;
+        let output = match environment.run(&plugin.argv, &plugin.variables).await {
+            Ok(output) => output,
+            Err(failure) => return Err(with_crlf_advice(with_context(failure), &plugin.argv, environment).await),
+        };
         // The parse error could contain the token.
         let credential = serde_json::from_slice(&output.stdout).ok().map(|it: ExecCredential| it.status);
         let Some(credential) = credential.filter(|it| it.token.is_some() || it.client_key_data.is_some()) else {
