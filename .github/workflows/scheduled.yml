@@ -12,7 +12,7 @@ jobs:
     outputs:
       suites: ${{ steps.list.outputs.suites }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: list
         shell: bash
         run: scripts/suites/all --list | jq -Rnr '"suites=\([inputs])"' >>"$GITHUB_OUTPUT"
@@ -29,7 +29,7 @@ jobs:
       DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
       SUITE: ${{ matrix.suite }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade suite builds the earlier releases.
           fetch-depth: 0

@@ -8,7 +8,7 @@ runs:
     # scripts/fetch/debian reads the address of Debian's default mirror from this package.
     - run: sudo apt-get update && sudo apt-get install --yes python-apt-common
       shell: bash
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     - uses: taiki-e/install-action@v2
