@@ -33,3 +33,10 @@ jobs:
         run: |
           sudo rm -rf target/tools
           sudo chown -R "$USER" . ~/.cargo
+      - uses: actions/upload-artifact@v7
+        if: ${{ !cancelled() }}
+        with:
+          name: test-cpu-times-${{ matrix.tier }}
+          path: target/test-cpu-times.txt
+          # A rerun of the job replaces the artifact of its first attempt.
+          overwrite: true
