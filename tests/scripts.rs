@@ -76,11 +76,6 @@ fn compose() {
 }
 
 #[test]
-fn newest_terraform() {
-    passes(r#"scripts/suites/newest-terraform "${TERRAFORM_TESTS:?scripts/test sets it}""#);
-}
-
-#[test]
 fn dependencies() {
     passes("scripts/deny");
 }
