@@ -76,10 +76,19 @@ const CORE: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The coordinator's lower layers, from the bottom up. Each may use only the modules before it, and `leader_state`, which
-/// declares the data of the upper layers.
-const COORDINATOR: &[&str] =
-    &["eligibility", "events", "recorder", "successes", "state", "applied", "workspaces", "task_removal"];
+/// The coordinator's lower layers, from the bottom up. Each may use only the modules before it.
+const COORDINATOR: &[&str] = &[
+    "eligibility",
+    "events",
+    "recorder",
+    "successes",
+    "pending_requests",
+    "leader_state",
+    "state",
+    "applied",
+    "workspaces",
+    "task_removal",
+];
 
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[
@@ -121,9 +130,7 @@ fn the_lower_layers_of_the_coordinator_do_not_call_upward() {
     let mut wrong = Vec::new();
     for (layer, module) in COORDINATOR.iter().enumerate() {
         assert!(modules.iter().any(|it| it == module), "the coordinator has no module {module}");
-        let is_above = |named: &String| {
-            modules.contains(named) && named != "leader_state" && !COORDINATOR[..=layer].contains(&named.as_str())
-        };
+        let is_above = |named: &String| modules.contains(named) && !COORDINATOR[..=layer].contains(&named.as_str());
         // An import list can span several lines.
         let lines = lines_of(&format!("src/core/coordinator/{module}"));
         let code: String = lines.iter().filter_map(|(_, _, text)| text.split("//").next()).collect();

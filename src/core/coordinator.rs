@@ -8,6 +8,7 @@
 //! | [`recovery`] | what a new leader loads, and how long it waits for previous leaders' runs |
 //! | [`changes`] | operator requests; [`context`] has the changes that take effect immediately |
 //! | [`callers`] | responses to callers that are waiting for a run |
+//! | [`pending_requests`] | the requests that have no response yet |
 //! | [`deployments`] | whether a planned revision is stored, and which run applies its plan |
 //! | [`manual`] | manual Terraform commands and destroy runs |
 //! | [`after_restore`] | corrections to data that was restored from a snapshot |
@@ -61,6 +62,7 @@ mod leadership_term;
 mod manual;
 mod messages;
 mod pausing;
+mod pending_requests;
 mod plans;
 mod recorder;
 mod recovery;
@@ -94,7 +96,6 @@ pub use self::messages::{
     CallId, CancellationReport, ChangeError, ChangeResponse, ClusterCommand, InputsView, LogAction, Mode, OneOffResult,
     Output, PendingWork, Plan, RecoverError, Request, RunMode, RunReport, SequenceError, Settings, Time,
 };
-use self::pausing::PauseState;
 pub use self::plans::ApprovedPlan;
 use self::recorder::DeferredAction;
 pub use self::recovery::RecoveredData;
@@ -252,7 +253,7 @@ impl Coordinator {
         }
         self.recovery.end_term();
         self.delegator.end_term(&mut self.runs, &mut self.state);
-        callers.fail_all(&mut self.state);
+        callers::fail_all(callers, &mut self.state);
         self.removals.fail_all(&mut self.state);
         self.sequence.abort(reason, &mut self.state);
     }
@@ -558,9 +559,9 @@ impl Coordinator {
         self.state.time = time;
         let accepts_changes = self.leadership.accepts_changes(&self.state);
         if accepts_changes {
-            PauseState::handle_timeout(&mut self.state);
+            pausing::handle_timeout(&mut self.state);
         }
-        PauseState::schedule_expiry_check(accepts_changes, &mut self.state);
+        pausing::schedule_expiry_check(accepts_changes, &mut self.state);
         self.state.tasks.handle_timeout(time.moment());
         self.state.recorder.handle_timeout(time.now);
         self.removals.handle_timeout(&mut self.state);

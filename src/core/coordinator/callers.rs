@@ -3,13 +3,8 @@
 //! Callers are known only to this leader. A run request is persisted until the run finishes, so that the next leader
 //! starts the run if this one does not. One-off runs are not repeated after a failover.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use super::context::{Context, delete_task_records};
-use super::deployment_queue::QueuedRequest;
-use super::deployments::DeploymentStep;
-use super::manual::ManualRequest;
+use super::pending_requests::{Callers, DeploymentStep, OneOffPurpose, OneOffRun, Waiter};
 use super::state::State;
 use super::{CallId, ChangeError, ChangeResponse, DeployOutcome, Deployment, OneOffResult, Output, Plan, deployments};
 use crate::access::Caller;
@@ -35,76 +30,7 @@ pub(super) enum RequestProgress {
     AwaitingRun(TaskName, u64, Option<Deployment>),
 }
 
-/// What a one-off run is for.
-#[derive(Debug)]
-pub(super) enum OneOffPurpose {
-    /// Plans a task that is about to be created or enabled.
-    ShowPlan,
-    /// Plans a task's latest revision, even if it was rejected.
-    InspectNewest,
-    /// Performs a step of a deployment, rollback or upgrade.
-    Deploy(DeploymentStep),
-    /// Validates or applies a task before creating it.
-    Create { caller: Caller, applies: bool },
-    /// Validates a task before enabling it.
-    Enable(Caller),
-    /// Runs a manual Terraform command or a destroy.
-    Manual(ManualRequest),
-}
-
-/// A one-off run for one caller.
-#[derive(Debug)]
-pub(super) struct OneOffRun {
-    /// The task name, or a speculative plan's placeholder name such as `web@plan-1`.
-    task: TaskName,
-    pub(super) purpose: OneOffPurpose,
-    /// The revision being tried, if it is not stored.
-    pub(super) submission: Option<Submission>,
-    /// Whether the task was created, deleted, enabled or disabled during the run. The older request must not undo that
-    /// change.
-    is_outdated: bool,
-    /// For an inspection that can be delegated, the task definition and the number of retries left.
-    retries: Option<(TaskSpec, u8)>,
-}
-
-/// A caller that is waiting for a regular run of its task, rather than a one-off run.
-#[derive(Debug)]
-struct Waiter {
-    caller: CallId,
-    task: TaskName,
-    /// The deployment that requested the run.
-    deployment: Option<Deployment>,
-}
-
-/// All callers that are waiting for a response.
-#[derive(Debug, Default)]
-pub(super) struct Callers {
-    one_off_runs: BTreeMap<RunId, (CallId, OneOffRun)>,
-    /// The results of one-off runs that just finished.
-    one_off_results: BTreeMap<RunId, OneOffResult>,
-    /// For each running inspection of a command, the paragraphs about its instances. Only the leader knows them.
-    previews: BTreeMap<RunId, Vec<String>>,
-    /// Waiting callers, keyed by run ticket.
-    waiters: BTreeMap<u64, Waiter>,
-    /// Queued deployments, oldest first.
-    queued: Vec<QueuedRequest>,
-}
-
 impl OneOffRun {
-    pub(super) fn new(task: TaskName, purpose: OneOffPurpose, submission: Option<Submission>) -> Box<Self> {
-        Box::new(Self { task, purpose, submission, is_outdated: false, retries: None })
-    }
-
-    /// Whether this run inspects the latest revision even if it was rejected.
-    pub(super) fn inspects_newest(&self) -> bool {
-        matches!(self.purpose, OneOffPurpose::InspectNewest)
-    }
-
-    /// Whether this run shows what enabling its task would change.
-    pub(super) fn plans_enabling(&self) -> bool {
-        matches!(self.purpose, OneOffPurpose::ShowPlan) && self.submission.is_none()
-    }
-
     /// Retries an interrupted inspection, so that another agent executes it.
     fn retry_inspection(&mut self, state: &mut State) -> Option<RunId> {
         if self.is_outdated {
@@ -114,86 +40,16 @@ impl OneOffRun {
         *retries_left = retries_left.checked_sub(1)?;
         state.tasks.begin_one_off_as(self.task.clone(), spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
     }
-
-    /// Whether the run may change resources or Terraform state. If so, clients must not retry the request
-    /// automatically.
-    fn has_effects(&self) -> bool {
-        match &self.purpose {
-            OneOffPurpose::Create { applies, .. } => *applies,
-            OneOffPurpose::Manual(manual) => manual.run.writes_state(),
-            _ => false,
-        }
-    }
 }
 
-impl Callers {
-    pub(super) fn one_off_run(&self, run: RunId) -> Option<&OneOffRun> {
-        self.one_off_runs.get(&run).map(|(_, one_off)| one_off)
-    }
-
-    /// Returns the task or speculative plan name of the one-off run that this caller is waiting for.
-    pub(super) fn one_off_task_name(&self, caller: CallId) -> Option<&TaskName> {
-        self.one_off_runs.values().find(|(id, _)| *id == caller).map(|(_, one_off)| &one_off.task)
-    }
-
-    /// Keeps what a one-off run produced until the scheduler reports that the run finished.
-    pub(super) fn record_result(&mut self, run: RunId, result: OneOffResult) {
-        self.one_off_results.insert(run, result);
-    }
-
-    /// Returns whether this run's plan has changes, if the run has planned the enabling of its task.
-    pub(super) fn enabling_plan(&self, run: RunId) -> Option<bool> {
-        let OneOffResult::Plan(plan) = self.one_off_results.get(&run)? else { return None };
-        self.one_off_run(run)?.plans_enabling().then_some(plan.changes_present)
-    }
-
-    pub(super) fn take_result(&mut self, run: RunId) -> Option<OneOffResult> {
-        self.one_off_results.remove(&run)
-    }
-
-    pub(super) fn take_preview(&mut self, run: RunId) -> Vec<String> {
-        self.previews.remove(&run).unwrap_or_default()
-    }
-
-    pub(super) fn enqueue(&mut self, request: QueuedRequest) {
-        self.queued.push(request);
-    }
-
-    /// Empties the queue and returns its requests, oldest first.
-    pub(super) fn take_queued(&mut self) -> Vec<QueuedRequest> {
-        std::mem::take(&mut self.queued)
-    }
-
-    /// Removes a caller's request from the queue. Returns whether it was queued.
-    pub(super) fn withdraw(&mut self, caller: CallId) -> bool {
-        self.queued.extract_if(.., |queued| queued.caller == caller).count() > 0
-    }
-
-    /// Whether a deployment is queued or waiting for its plan.
-    pub(super) fn has_deployment(&self) -> bool {
-        !self.queued.is_empty()
-            || self.one_off_runs.values().any(|(_, one_off)| matches!(one_off.purpose, OneOffPurpose::Deploy(_)))
-    }
-
-    /// Returns when the next queued request times out, on the `Now::mono` clock.
-    pub(super) fn poll_timeout(&self) -> Option<Duration> {
-        self.queued.iter().map(|queued| queued.deadline).min()
-    }
-
-    /// Marks a task's one-off runs as stale after the task is created, deleted, enabled or disabled.
-    pub(super) fn mark_stale(&mut self, task: &TaskName) {
-        self.one_off_runs.values_mut().for_each(|(_, one_off)| one_off.is_outdated |= one_off.task == *task);
-    }
-
-    /// Notifies all callers that leadership was lost, and whether their request may have taken effect.
-    pub(super) fn fail_all(self, state: &mut State) {
-        let one_off_callers = self.one_off_runs.into_values().map(|(caller, one_off)| (caller, one_off.has_effects()));
-        let waiters = self.waiters.into_values().map(|waiter| (waiter.caller, true));
-        let queued = self.queued.into_iter().map(|queued| (queued.caller, false));
-        for (caller, has_effects) in one_off_callers.chain(waiters).chain(queued) {
-            let error = if has_effects { ChangeError::LeadershipLost } else { ChangeError::NotLeader };
-            state.emit(Output::Response(caller, Err(error)));
-        }
+/// Notifies all callers that leadership was lost, and whether their request may have taken effect.
+pub(super) fn fail_all(callers: Callers, state: &mut State) {
+    let one_off_callers = callers.one_off_runs.into_values().map(|(caller, one_off)| (caller, one_off.has_effects()));
+    let waiters = callers.waiters.into_values().map(|waiter| (waiter.caller, true));
+    let queued = callers.queued.into_iter().map(|queued| (queued.caller, false));
+    for (caller, has_effects) in one_off_callers.chain(waiters).chain(queued) {
+        let error = if has_effects { ChangeError::LeadershipLost } else { ChangeError::NotLeader };
+        state.emit(Output::Response(caller, Err(error)));
     }
 }
 

@@ -3,11 +3,11 @@
 //! As in CTS, a module is initialized and validated before its task is created or enabled. With `run=now`, a new task
 //! must also run successfully first.
 
-use super::callers::{OneOffPurpose, RequestProgress, rejected_revision, start_one_off, store_request};
+use super::callers::{RequestProgress, rejected_revision, start_one_off, store_request};
 use super::context::Context;
-use super::pausing::PauseState;
+use super::pending_requests::OneOffPurpose;
 use super::state::State;
-use super::{ChangeError, ChangeResponse, Plan, Request, RunMode, definitions, deployments, manual};
+use super::{ChangeError, ChangeResponse, Plan, Request, RunMode, definitions, deployments, manual, pausing};
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
@@ -27,10 +27,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             cx.force = true;
             handle_request(*request, cx)
         }
-        Request::Pause { caller, reason, duration } => PauseState::pause(&caller, reason, duration, cx.state)
+        Request::Pause { caller, reason, duration } => pausing::pause(&caller, reason, duration, cx.state)
             .map(|()| Changed(ChangeResponse::Pause(cx.state.term.pause.current().cloned()))),
         Request::Resume { caller } => {
-            Ok(Changed(ChangeResponse::Pause(PauseState::resume(&caller.to_stored(), cx.state))))
+            Ok(Changed(ChangeResponse::Pause(pausing::resume(&caller.to_stored(), cx.state))))
         }
         Request::Create { caller, spec, run } => create(*spec, run, caller, cx),
         Request::Delete { caller, task } => cx.delete(&task, &caller).map(done),

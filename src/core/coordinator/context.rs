@@ -52,7 +52,7 @@ impl<'a> Context<'a> {
     /// Lets the requested run with this ticket bypass a pause or closed window, if the request has `-force`.
     pub(super) fn apply_force(&mut self, task: &TaskName, ticket: u64) {
         if self.force {
-            super::PauseState::force(task, ticket, self.state);
+            super::pausing::force(task, ticket, self.state);
         }
     }
 

@@ -5,7 +5,6 @@ mod failover;
 mod migration;
 mod obstacles;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
@@ -13,10 +12,10 @@ use quorate_proto::identity::AgentRole;
 use tracing::info;
 
 pub(super) use self::failover::{fail_over, finish_failover};
-use self::migration::UnconfirmedDefinition;
 pub(super) use self::obstacles::unloaded_files_message;
 use self::obstacles::{refresh_hold_command, update_obstacles};
 use super::context::{delete_task_records, wait_for_previous_run};
+use super::leader_state::Definitions;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
@@ -27,31 +26,14 @@ use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REPORTERS;
-use crate::records::tasks::{self, LegacyTask};
+use crate::records::tasks;
 use crate::registry::{
-    Adoption, Agents, FilesReport, LeaderInfo, ModuleScans, Reconciler, RegistryChange, ReloadDiff, Reporters, Task,
+    Adoption, Agents, FilesReport, LeaderInfo, ModuleScans, Reconciler, RegistryChange, ReloadDiff, Task,
 };
 use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rollout::RolloutBlocks;
 use crate::rules::Rule;
 use crate::task::TaskName;
-
-/// The leader's view of the agents' configuration files and of the task storage format.
-#[derive(Debug, Default)]
-pub(super) struct Definitions {
-    agents: Agents,
-    reporters: Reporters,
-    /// The latest report from each follower.
-    reports: BTreeMap<String, FilesReport>,
-    /// Whether the cluster stores revisions that contain the entire task definition.
-    stores_full_revisions: bool,
-    /// The stored cluster version at which the pending changes were last evaluated.
-    cluster_version: u8,
-    /// The tasks that are still stored in the format used before cluster version 7.
-    legacy_tasks: BTreeMap<TaskName, LegacyTask>,
-    /// The tasks in `legacy_tasks` that the previous leader may have defined differently.
-    unconfirmed: BTreeMap<TaskName, UnconfirmedDefinition>,
-}
 
 /// Returns the ID that identifies this agent's data directory in a revision, and the agent's process generation.
 pub fn local_process(view: &View) -> (String, u64) {

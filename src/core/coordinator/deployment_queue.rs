@@ -9,23 +9,14 @@ use std::time::Duration;
 
 use super::callers::{self, RequestProgress};
 use super::context::Context;
+use super::pending_requests::QueuedRequest;
 use super::{CallId, ChangeError, Request, changes, speculation};
 use crate::registry::Source;
-use crate::task::{TaskError, TaskName};
+use crate::task::TaskError;
 
 /// A queued request is rejected after this long, and its caller retries. This keeps an abandoned request from being
 /// applied hours later.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A request that is waiting for its task to become idle.
-#[derive(Debug)]
-pub(super) struct QueuedRequest {
-    pub(super) caller: CallId,
-    /// When the request times out, on the `Now::mono` clock.
-    pub(super) deadline: Duration,
-    task: TaskName,
-    request: Request,
-}
 
 /// Serves a request, or queues it if it must wait for its task's run.
 pub(super) fn serve_or_queue(caller: CallId, request: Request, cx: &mut Context<'_>) {

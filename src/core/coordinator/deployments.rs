@@ -13,8 +13,10 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 
 pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-use super::callers::{OneOffPurpose, OneOffRun, RequestProgress, start_one_off, store_request};
+use super::callers::{RequestProgress, start_one_off, store_request};
 use super::context::Context;
+use super::leader_state::PlannedRevision;
+use super::pending_requests::{DeploymentStep, OneOffPurpose, OneOffRun};
 use super::state::State;
 use super::{ChangeError, ChangeResponse, Plan, definitions, speculation};
 use crate::access::Caller;
@@ -29,28 +31,6 @@ use crate::task::{ObstacleKind, RunId, RunKind, StartAttempt, TaskError, TaskNam
 
 /// The maximum number of revisions awaiting confirmation.
 const MAX_PLANNED_REVISIONS: usize = 32;
-
-/// A revision with its plan.
-#[derive(Debug, Clone)]
-pub(super) struct PlannedRevision {
-    id: RevisionId,
-    submission: Submission,
-    plan: ReviewedPlan,
-}
-
-/// The deployment step that a one-off run performs, which determines what happens next.
-#[derive(Debug)]
-pub(super) enum DeploymentStep {
-    /// Generate a plan for an operator to review. With `may_defer`, the plan may fail just because an earlier task is
-    /// not deployed yet.
-    Review { may_defer: bool },
-    /// Only validate the module. The string explains why it cannot be planned yet.
-    Validate(String),
-    /// Generate a plan and deploy it without review.
-    AutoApprove { caller: Caller, force: bool },
-    /// Plan again, and deploy the plan with this ID if the two match.
-    Confirm { caller: Caller, force: bool, id: RevisionId },
-}
 
 /// Builds a new revision, and starts its plan.
 pub(super) fn plan(

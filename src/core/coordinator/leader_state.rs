@@ -11,18 +11,17 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 
-use super::callers::Callers;
-use super::definitions::Definitions;
-use super::deployments::PlannedRevision;
-use super::pausing::PauseState;
-use super::revisions::Revisions;
+use super::pending_requests::Callers;
 use crate::definition::Fingerprint;
 use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::PersistedHistory;
 use crate::records::plans::{self, PlanBasis, PlanView};
-use crate::records::{self, Rename, TerraformRuns, Undecodable, Values};
-use crate::task::{SavedHistory, TaskName};
+use crate::records::tasks::{DefinitionMatch, LegacyTask};
+use crate::records::{self, Pause, Rename, TerraformRuns, Undecodable, Values};
+use crate::registry::{Agents, FilesReport, Hash, Reporters, Submission, TaskId, TaskRevision};
+use crate::revision::{DeploymentRunKind, ReviewedPlan, RevisionId};
+use crate::task::{RunId, RunKind, SavedHistory, TaskName};
 use crate::workspace::{SearchWarnings, Workspace};
 
 /// State that exists only while this agent is the leader. Loaded from the registers during failover.
@@ -79,6 +78,91 @@ pub(super) struct EmptyPlan {
     /// The fingerprint of the run that created the plan.
     pub(super) fingerprint: Option<Fingerprint>,
     pub(super) expires_at: Duration,
+}
+
+/// The leader's view of the agents' configuration files and of the task storage format.
+#[derive(Debug, Default)]
+pub(super) struct Definitions {
+    pub(super) agents: Agents,
+    pub(super) reporters: Reporters,
+    /// The latest report from each follower.
+    pub(super) reports: BTreeMap<String, FilesReport>,
+    /// Whether the cluster stores revisions that contain the entire task definition.
+    pub(super) stores_full_revisions: bool,
+    /// The stored cluster version at which the pending changes were last evaluated.
+    pub(super) cluster_version: u8,
+    /// The tasks that are still stored in the format used before cluster version 7.
+    pub(super) legacy_tasks: BTreeMap<TaskName, LegacyTask>,
+    /// The tasks in `legacy_tasks` that the previous leader may have defined differently.
+    pub(super) unconfirmed: BTreeMap<TaskName, UnconfirmedDefinition>,
+}
+
+/// A task that the previous leader may have defined differently than the current leader.
+#[derive(Debug, Clone)]
+pub(super) struct UnconfirmedDefinition {
+    /// The hash of the previous leader's definition.
+    pub(super) hash: Hash,
+    /// The number of the revision that this leader filled in from its own configuration.
+    pub(super) revision: u64,
+    pub(super) local_config_match: DefinitionMatch,
+}
+
+/// The revision of one attempt.
+#[derive(Debug)]
+pub(super) struct RevisionInUse {
+    pub(super) revision: Arc<TaskRevision>,
+    /// The task that owns this revision. `None` if the revision is not stored.
+    pub(super) owner: Option<TaskId>,
+    pub(super) attempt: u32,
+    pub(super) kind: RunKind,
+    pub(super) deployment_role: Option<DeploymentRunKind>,
+    /// Whether a failed validation rejects the revision. The only plan that does so is the one before a task is
+    /// enabled, because a disabled task has no other run.
+    pub(super) may_reject: bool,
+}
+
+/// The revision of each attempt in progress.
+#[derive(Debug, Default)]
+pub(super) struct Revisions {
+    pub(super) by_run: BTreeMap<RunId, RevisionInUse>,
+}
+
+impl Revisions {
+    /// Returns the revision that an attempt uses.
+    pub(super) fn for_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
+        self.by_run.get(&run).map(|in_use| &in_use.revision)
+    }
+
+    /// Returns an attempt's role in a deployment.
+    pub(super) fn deployment_role(&self, run: RunId) -> Option<DeploymentRunKind> {
+        self.by_run.get(&run)?.deployment_role
+    }
+}
+
+/// A revision with its plan.
+#[derive(Debug, Clone)]
+pub(super) struct PlannedRevision {
+    pub(super) id: RevisionId,
+    pub(super) submission: Submission,
+    pub(super) plan: ReviewedPlan,
+}
+
+/// The leader's in-memory pause state.
+#[derive(Debug, Default)]
+pub(super) struct PauseState {
+    pub(super) current: Option<Arc<Pause>>,
+    /// When to next check whether the pause has expired.
+    pub(super) check_at: Option<Duration>,
+}
+
+impl PauseState {
+    pub(super) fn current(&self) -> Option<&Arc<Pause>> {
+        self.current.as_ref()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.check_at
+    }
 }
 
 impl LeaderState {

@@ -5,22 +5,14 @@
 
 use tracing::info;
 
-use super::callers::{OneOffPurpose, OneOffRun, RequestProgress};
+use super::callers::RequestProgress;
 use super::context::Context;
+use super::pending_requests::{ManualRequest, OneOffPurpose, OneOffRun};
 use super::{ChangeError, OneOffResult, renames};
 use crate::access::Caller;
 use crate::rules::Rule;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, TaskError, TaskName};
-
-/// A manual run in progress.
-#[derive(Debug)]
-pub(super) struct ManualRequest {
-    caller: Caller,
-    pub(super) run: ManualRun,
-    /// Whether the request disabled the task.
-    disabled_task: bool,
-}
 
 /// Starts a manual run. The caller gets a response when the run finishes.
 pub(super) fn begin(

@@ -18,7 +18,7 @@ use tracing::{debug, info};
 
 use super::after_restore::AfterRestore;
 use super::leader_state::LeaderState;
-use super::pausing::{PauseState, StoredPause};
+use super::pausing::{self, StoredPause};
 use super::recorder::DeferredAction;
 use super::runs::Runs;
 use super::state::State;
@@ -191,7 +191,7 @@ impl Recovery {
             }
         }
         // Must happen before the first task is written, because a cluster with a task is not considered new.
-        PauseState::recover(stored.pause, state);
+        pausing::recover(stored.pause, state);
         let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect_map();
         let is_obsolete =
             |task: &TaskName, run| due_since.get(task).is_some_and(|since| predates_schedule(run, *since));
@@ -261,7 +261,7 @@ impl Recovery {
         renames::read_states(state);
         state.block_undecodable_tasks();
         state.tasks.handle_lease(epoch, unfinished, now);
-        PauseState::continue_forced(state);
+        pausing::continue_forced(state);
         state.replace_watches();
         state.prepare_disabled(&state.registry.names());
     }

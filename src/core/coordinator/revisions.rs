@@ -3,14 +3,14 @@
 //! A run requests its module before it is journaled. If the module has not been validated yet, the run validates it,
 //! sends it back, and continues only after a majority has stored it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::MemberId;
 use tracing::warn;
 
-use super::callers::OneOffRun;
 use super::definitions::{self, leader_info};
+use super::leader_state::RevisionInUse;
+use super::pending_requests::OneOffRun;
 use super::runs::Attempt;
 use super::state::State;
 use super::{Mode, callers, deployments, first_init};
@@ -20,7 +20,7 @@ use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::registry::{
     Adoption, LeaderInfo, ModuleScan, ModuleScanRequest, PendingReloadBehavior, Reconciler, ReporterRole,
-    RevisionOutcome, Submission, Task, TaskId, TaskRegistry, TaskRevision,
+    RevisionOutcome, Submission, Task, TaskRegistry, TaskRevision,
 };
 use crate::revision::{DeploymentRunKind, ModuleSnapshot, RevisionAssignment, RevisionId};
 use crate::rules::Rule;
@@ -38,38 +38,6 @@ pub struct RequiredReads {
     pub module: Option<ModuleScanRequest>,
     /// The task, and the agent that ran it last, if the cluster has not stored its module yet.
     pub last_run: Option<(TaskSpec, MemberId)>,
-}
-
-/// The revision of one attempt.
-#[derive(Debug)]
-struct RevisionInUse {
-    revision: Arc<TaskRevision>,
-    /// The task that owns this revision. `None` if the revision is not stored.
-    owner: Option<TaskId>,
-    attempt: u32,
-    kind: RunKind,
-    deployment_role: Option<DeploymentRunKind>,
-    /// Whether a failed validation rejects the revision. The only plan that does so is the one before a task is
-    /// enabled, because a disabled task has no other run.
-    may_reject: bool,
-}
-
-/// The revision of each attempt in progress.
-#[derive(Debug, Default)]
-pub(super) struct Revisions {
-    by_run: BTreeMap<RunId, RevisionInUse>,
-}
-
-impl Revisions {
-    /// Returns the revision that an attempt uses.
-    pub(super) fn for_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
-        self.by_run.get(&run).map(|in_use| &in_use.revision)
-    }
-
-    /// Returns an attempt's role in a deployment.
-    pub(super) fn deployment_role(&self, run: RunId) -> Option<DeploymentRunKind> {
-        self.by_run.get(&run)?.deployment_role
-    }
 }
 
 /// Selects the revision for a starting attempt: either the one that an operator is trying, or the stored one that

@@ -1,9 +1,9 @@
 //! Decides which plans are [speculative](crate::task::speculative), and runs each as a placeholder task with a
 //! name such as `web@plan-1`.
 
-use super::callers::{OneOffPurpose, RequestProgress, start_one_off_in};
+use super::callers::{RequestProgress, start_one_off_in};
 use super::context::Context;
-use super::deployments::DeploymentStep;
+use super::pending_requests::{DeploymentStep, OneOffPurpose};
 use super::state::State;
 use super::{ChangeError, DeployOptions, Request};
 use crate::cluster::Feature;

@@ -10,9 +10,10 @@ use tracing::{error, warn};
 
 use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
-    Definitions, adopt_shared_overrides, agents, allows_full_revisions, apply_registry_changes, leader_info,
-    local_process, migration, store_reporters, uses_local_config,
+    adopt_shared_overrides, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process,
+    migration, store_reporters, uses_local_config,
 };
+use crate::coordinator::leader_state::Definitions;
 use crate::coordinator::recovery::Recovery;
 use crate::coordinator::revisions;
 use crate::coordinator::runs::Runs;

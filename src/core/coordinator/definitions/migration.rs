@@ -13,22 +13,13 @@
 
 use super::leader_info;
 use super::obstacles::hold_for_config_conflict;
+use crate::coordinator::leader_state::UnconfirmedDefinition;
 use crate::coordinator::state::State;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::DefinitionMatch;
-use crate::registry::{FilesReport, Hash, Reconciler, ReporterRole, TaskRegistry};
+use crate::registry::{FilesReport, Reconciler, ReporterRole, TaskRegistry};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
-
-/// A task that the previous leader may have defined differently than the current leader.
-#[derive(Debug, Clone)]
-pub(super) struct UnconfirmedDefinition {
-    /// The hash of the previous leader's definition.
-    hash: Hash,
-    /// The number of the revision that this leader filled in from its own configuration.
-    revision: u64,
-    local_config_match: DefinitionMatch,
-}
 
 /// Marks a task as undecodable if its variables are neither in this agent's configuration nor in a readable register.
 pub(super) fn mark_missing_variables(state: &mut State) {
