@@ -18,15 +18,19 @@ use crate::task::{SavedHistory, TaskName};
 pub(super) struct AfterRestore(pub(super) Option<RestorePoint>);
 
 impl AfterRestore {
-    /// Merges the snapshot's holds with the cluster's holds for outdated Terraform state. A restore retains the
+    /// Completes the restore if this is the first leader after it, and returns the holds.
+    ///
+    /// The time of the restore advances to now, because this cluster kept running tasks while the snapshot was staged.
+    /// The snapshot's holds are merged with the cluster's holds for outdated Terraform state. A restore retains the
     /// cluster's registers, so `stored` contains every hold that was committed before it.
-    pub(super) fn merge_holds(
+    pub(super) fn complete(
         &mut self,
         stored: BTreeMap<TaskName, Vec<Hold>>,
         state: &mut State,
     ) -> BTreeMap<TaskName, Vec<Hold>> {
         let Some(restore_point) = &mut self.0 else { return stored };
         let Some(mut merged) = restore_point.holds.take() else { return stored };
+        restore_point.at = restore_point.at.max(state.time.wall.timestamp());
         for (task, cluster_holds) in stored {
             let holds = merged.entry(task.clone()).or_default();
             for hold in cluster_holds.into_iter().filter(|hold| hold.reason.implies_stale_state()) {
@@ -59,7 +63,7 @@ impl AfterRestore {
         let rules = state.settings.rules;
         for (task, history) in histories {
             if rules.is_enabled(Rule::RestoreSkipsMissedTicks) {
-                // This cluster may have started a run while the restore was being written.
+                // The clock of the leader that started the latest run may have been ahead.
                 let run = journal.0.get(task).filter(|run| run.epoch < restore_point.epoch);
                 let run_start =
                     run.and_then(|run| run.start.as_ref()).map(|run_start| run_start.at.div_euclid(1_000_000));

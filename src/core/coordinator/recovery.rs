@@ -183,7 +183,7 @@ impl Recovery {
         state.term.record_last_agents(&histories, &journal);
         let restores_holds = state.settings.rules.is_enabled(Rule::HoldOutlivesLeader);
         let mut after_restore = stored.after_restore;
-        let mut holds = after_restore.merge_holds(stored.holds, state);
+        let mut holds = after_restore.complete(stored.holds, state);
         super::workspaces::recover(stored.workspaces, &mut holds, state);
         if restores_holds {
             for (task, holds) in holds {

@@ -12,7 +12,7 @@ use crate::task::TaskName;
 /// Describes a restore. Written together with the snapshot's registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePoint {
-    /// The time of the restore, in Unix seconds.
+    /// The time of the restore, in Unix seconds. The first leader after the restore advances it to its own start.
     pub at: i64,
     /// The first epoch after the restore.
     pub epoch: Epoch,

@@ -141,6 +141,12 @@ const BUGS: &[Bug] = &[
         disabled_rule: None,
         coverage: Counter("agent-restores-single", "deleted tasks restored during their run"),
     },
+    // A scheduled task ran and was deleted while a restore was staged, and the restored task repeated that run.
+    Bug {
+        seeds: &[("agent-restores-single", 7_700_077)],
+        disabled_rule: None,
+        coverage: Script("tests/sim/agent/restores.rs", "a_restore_does_not_repeat_a_scheduled_run_"),
+    },
     // A task was enabled, and the cluster was paused before the run that the caller was waiting for.
     Bug {
         seeds: &[("agent-pauses", 1_798_355_994_000_008)],
@@ -300,7 +306,7 @@ fn a_recreated_task_neither_adopts_nor_repeats_nor_records_a_run_of_the_previous
 }
 
 impl World {
-    fn wait_for(&mut self, condition: impl Fn(&Self) -> bool) -> Result<(), Violation> {
+    pub(super) fn wait_for(&mut self, condition: impl Fn(&Self) -> bool) -> Result<(), Violation> {
         let deadline = self.now + 30 * SECOND;
         while !condition(self) {
             assert!(self.now < deadline, "the script timed out");

@@ -9,16 +9,19 @@ use std::collections::BTreeSet;
 
 use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore, STAGED_PREFIX, staged_key};
 use quorate_core::commit::ProposeError;
-use quorate_core::coordinator::Request;
+use quorate_core::coordinator::{Request, RunMode};
 use quorate_core::hold::{Hold, HoldChange};
 use quorate_core::records::{Pause, RECOVERED, Values};
 use quorate_core::restore::{self, RestoreBuilder};
+use quorate_core::rules::Rules;
+use quorate_core::task::report::RunEvent;
 use quorate_core::task::{RunId, StartAttempt, TaskName};
 use quorate_proto::message::Entry;
 use quorate_proto::{ClusterId, Epoch, codec};
 
-use super::scenario::{API_TASKS, MODULE, MS, SECOND, Scenario};
+use super::scenario::{API_TASKS, CALM_FROM, MODULE, MS, SECOND, Scenario, command, on_schedule};
 use super::world::{ProcessId, World};
+use crate::leadership::facts::Violation;
 
 /// The number of registers per write. A small batch lets faults occur between writes.
 const BATCH: usize = 6;
@@ -112,6 +115,12 @@ impl World {
 
     /// Starts a restore, as `agent::backup::restores` does.
     pub(super) fn begin_restore(&mut self, life: ProcessId, epoch: Epoch) {
+        let (staged, restore) = self.prepare_restore(life, epoch);
+        self.stage(life, epoch, staged, restore);
+    }
+
+    /// Returns the writes that stage the snapshot, and the decision with the registers that it restores.
+    fn prepare_restore(&mut self, life: ProcessId, epoch: Epoch) -> (Vec<Entry>, (Restore, Values)) {
         let (id, (saved_epoch, values), now) =
             (self.number(), self.restores.snapshot.clone().unwrap(), self.wall().to_utc());
         let cluster = self.process(life).unwrap().cluster.view().cluster.unwrap();
@@ -130,7 +139,7 @@ impl World {
         values.extend(additions.into_iter().map(|entry| (entry.key, entry.value.unwrap())));
         let decision = selection.build(id, values.len() as u64, first, None);
         let staged = values.iter().map(|(key, value)| Entry::new(staged_key(id, key), Some(value.clone()))).collect();
-        self.stage(life, epoch, staged, (decision, values));
+        (staged, (decision, values))
     }
 
     fn stage(&mut self, life: ProcessId, epoch: Epoch, mut staged: Vec<Entry>, restore: (Restore, Values)) {
@@ -149,7 +158,7 @@ impl World {
 
     fn decide_restore(&mut self, life: ProcessId, epoch: Epoch, restore: (Restore, Values)) {
         // The leader accepts one restore at a time.
-        if self.is_calm() && !self.restores.is_pending()
+        if self.now >= CALM_FROM && !self.restores.is_pending()
             || self.process(life).unwrap().cluster.registers().get(PENDING_KEY).is_some_and(|it| it.1.is_some())
         {
             return;
@@ -221,4 +230,43 @@ impl World {
             self.fail("restore", format!("{} of {} starts before the operator resumes", start.run, start.task));
         }
     }
+}
+
+#[test]
+fn a_restore_does_not_repeat_a_scheduled_run_of_a_task_that_was_deleted_while_it_was_staged() -> Result<(), Violation> {
+    const TASK: &str = API_TASKS[0];
+    let snapshot = |world: &World| world.hosts[world.leader()?.host].process.as_ref()?.snapshot.clone();
+    let report = |world: &World| snapshot(world)?.tasks.get(TASK).cloned();
+    let has_succeeded = |world: &World| report(world).is_some_and(|it| it.events.iter().any(RunEvent::is_success));
+    for has_failover in [false, true] {
+        let mut world = World::new(Scenario::STORIES, Rules::default(), 1, false);
+        (0..world.hosts.len()).for_each(|host| world.start(host));
+        world.wait_until_stable()?;
+        let leader = world.leader().unwrap();
+        let epoch = world.process(leader).unwrap().lease.unwrap().epoch();
+        let spec = command(TASK, on_schedule("5,20 * * * * * *")).into();
+        world.send_request(leader, Request::Create { caller: world.caller(leader), spec, run: RunMode::Later });
+        world.wait_for(|world| report(world).is_some())?;
+        world.save_snapshot(leader, epoch);
+        world.wait_for(|world| world.restores.snapshot.is_some())?;
+
+        // The deletion also removes the run's journal entry.
+        let (staged, restore) = world.prepare_restore(leader, epoch);
+        assert_eq!(world.stats.get("ticks"), 0);
+        world.wait_for(has_succeeded)?;
+        world.send_request(leader, Request::Delete { caller: world.caller(leader), task: TASK.into() });
+        world.wait_for(|world| report(world).is_none())?;
+        world.stage(leader, epoch, staged, restore);
+        world.wait_for(|world| world.restores.completed.is_some())?;
+        world.wait_until_stable()?;
+        if has_failover {
+            world.kill(world.leader().unwrap().host, true);
+            world.wait_for(|world| snapshot(world).is_some())?;
+        }
+
+        world.resume(world.leader().unwrap());
+        world.wait_for(has_succeeded)?;
+        assert!(world.now > 20 * SECOND, "the task ran before its next scheduled time");
+    }
+    Ok(())
 }
