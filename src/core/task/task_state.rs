@@ -173,7 +173,7 @@ pub(super) struct TaskState {
     pub(super) logged_obstacle: Option<Obstacle>,
     /// The sync status from the last scheduling pass, or `None` if the task is in sync.
     pub(super) out_of_sync: Option<OutOfSync>,
-    /// When `out_of_sync` next changes without any input: at a scheduled time, or after `warn_behind`.
+    /// When the sync status next changes without any input: at a scheduled time, or after `warn_behind`.
     pub(super) next_pass_at: Option<DateTime<Local>>,
     pub(super) run: Option<Box<Run>>,
     pub(super) last_run: LastRun,

@@ -9,22 +9,23 @@ use crate::task::{Obstacle, ObstacleKind, TaskOutput};
 
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
 pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
+    // A blocked schedule has no timer, so only a scheduling pass records its next scheduled time.
+    task_state.next_pass_at = match &task_state.schedule.cron {
+        Some(cron) if task_state.is_schedule_blocked() => cron.next_after(&now),
+        _ => None,
+    };
     if let Some(since) = task_state.history.saved().sync.out_of_sync_since()
         && let Some(reason) = task_state.out_of_sync_reason(|_| true)
     {
         mark_out_of_sync(task_state, since, reason, now)
     } else {
-        mark_in_sync(task_state, now)
+        mark_in_sync(task_state)
     }
 }
 
 /// Marks the task as in sync. Returns a recovery notification if a warning was sent earlier.
-fn mark_in_sync(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
+fn mark_in_sync(task_state: &mut TaskState) -> Option<TaskOutput> {
     task_state.out_of_sync = None;
-    task_state.next_pass_at = match &task_state.schedule.cron {
-        Some(cron) if task_state.is_schedule_blocked() => cron.next_after(&now),
-        _ => None,
-    };
     task_state.history.sync_mut().warn_timer_start = None;
     task_state.history.sync_mut().warning.take().map(|_| TaskOutput::InSync(task_state.name().clone()))
 }
@@ -60,7 +61,7 @@ fn mark_out_of_sync(
     status.warning.clone_from(&sync.warning);
     let notification = should_warn.then(|| TaskOutput::OutOfSync(task_state.name().clone(), status.clone()));
     task_state.out_of_sync = Some(status);
-    task_state.next_pass_at = overdue_at.filter(|at| *at > now);
+    task_state.next_pass_at = overdue_at.filter(|at| *at > now).into_iter().chain(task_state.next_pass_at).min();
     notification
 }
 

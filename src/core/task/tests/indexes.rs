@@ -9,6 +9,7 @@ use super::data::{instances, on_services, service};
 use super::*;
 use crate::cluster::ClusterVersion;
 use crate::hold::{Hold, Reason};
+use crate::task::sync::Timestamp;
 use crate::task::task_state::TaskState;
 
 const SET_VERSION: u8 = 23;
@@ -164,6 +165,26 @@ proptest! {
                 prop_assert!(dependents.eq(view.dependents(&name)));
             }
         }
+    }
+}
+
+#[test]
+fn a_blocked_task_records_a_scheduled_time_without_an_input_even_if_it_is_already_out_of_sync() {
+    for outcome in [Outcome::Success, Outcome::Failure("why".to_owned())] {
+        let mut world = World::idle_leader(vec![without_retry(on_schedule("ticks", "*/5 * * * * * *"))]);
+        world.pass(5.0);
+        let start = world.started();
+        world.finish(&start, outcome.clone());
+        world.lose();
+        let until = world.now.mono + Duration::from_secs(7);
+        world.tasks.failover().restore_run_request("ticks", 1, None, AcceptedLoss::Everything);
+        world.lead_after(2, vec![PreviousRunWait { task: "ticks".into(), until, text: "why".to_owned() }]);
+        assert_eq!(world.reason("ticks").is_none(), outcome == Outcome::Success);
+
+        let next_tick = world.in_seconds(5.0);
+        world.pass(6.0);
+        let recorded = world.tasks.view().history("ticks").unwrap().sync.tick;
+        assert_eq!(recorded.map(Timestamp::time), Some(next_tick), "after {outcome:?}");
     }
 }
 
