@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use proptest::test_runner::{Config, RngSeed};
+
 /// A module of `src/core`, and the others there that it may use.
 const CORE: &[(&str, &[&str])] = &[
     ("rules", &[]),
@@ -287,6 +289,31 @@ fn only_the_codec_uses_bincode() {
         .filter(|(file, _, text)| uses(text) && !allowed.iter().any(|a| file.ends_with(a)))
         .collect();
     assert!(wrong.is_empty(), "{wrong:?}");
+}
+
+/// A seed from the commit, the clock or the system would let an old bug fail an unrelated change.
+#[test]
+fn every_run_of_the_tests_has_the_same_seeds() {
+    let advice = "only scripts/sim, scripts/chaos and scripts/suites may choose seeds";
+    assert_eq!(Config::default().rng_seed, RngSeed::Fixed(1), "{advice}");
+    for name in ["SIM_FROM", "SIM_SEED", "MODULE_SEEDS", "SEED"] {
+        assert_eq!(std::env::var_os(name), None, "{name} is set: {advice}");
+    }
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = Vec::new();
+    for dir in ["src", "proto", "tests"] {
+        sources(&root.join(dir), &mut files);
+    }
+    let is_test = |file: &Path| {
+        file.strip_prefix(root).unwrap().iter().any(|part| part == "tests" || part == "tests.rs")
+            && !file.ends_with(file!())
+    };
+    let draws_entropy = |text: String| {
+        ["rand::random", "rand::rng(", "rand::fill", "make_rng", "SysRng"].iter().any(|it| text.contains(it))
+    };
+    files.retain(|file| is_test(file) && draws_entropy(fs::read_to_string(file).unwrap()));
+    assert!(files.is_empty(), "use a generator with a fixed seed: {files:#?}");
 }
 
 #[test]

@@ -11,7 +11,7 @@
 //! A [`deployer`] deploys, rolls back and renames a module during the faults. [`restores`] come last.
 //!
 //! Needs root, iproute2, nftables and, for clock jumps, libfaketime; Consul; terraform or tofu on the PATH.
-#![expect(clippy::disallowed_methods, reason = "it measures on the real clocks and draws a seed when none is given")]
+#![expect(clippy::disallowed_methods, reason = "it measures on the real clocks")]
 #![expect(clippy::print_stdout, reason = "the report is printed")]
 
 mod clients;

@@ -16,14 +16,14 @@ pub(crate) struct Options {
 pub(crate) const NAME: &str = "chaos";
 /// Length without arguments, short enough for CI.
 const SHORT: Duration = Duration::from_mins(1);
+/// Seed without arguments. It is even, so that runs are delegated too. `scripts/chaos` passes a new one.
+const SEED: u64 = 2;
 
 impl Options {
     /// Returns `None` if another test was asked for.
     pub(crate) fn parse(args: &[String]) -> Result<Option<Self>, String> {
-        let from_commit = std::env::var("SIM_FROM").ok().and_then(|text| text.parse::<u64>().ok());
-        let seed = from_commit.unwrap_or_else(|| rand::random::<u32>().into());
         let mut shared = None;
-        let mut options = Self { length: SHORT, seed, witnesses: 0, shared: false };
+        let mut options = Self { length: SHORT, seed: SEED, witnesses: 0, shared: false };
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut number = || {

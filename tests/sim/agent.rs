@@ -72,6 +72,8 @@ mod unsaved;
 mod witness;
 mod world;
 
+use std::ops::Range;
+
 use quorate_core::definition::spec::Guards;
 use quorate_core::rules::{Rule, Rules};
 
@@ -275,38 +277,52 @@ fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants()
     }
 }
 
+/// Returns at least `min_count` seeds for a test that plays about 30 scripts with each of them.
+fn script_seeds(min_count: u64) -> Range<u64> {
+    let count = if env_number("SIM_SEED").is_some() {
+        1
+    } else {
+        min_count.max(env_number("SIM_SEEDS").unwrap_or_default() / 30)
+    };
+    first_seed()..first_seed() + count
+}
+
 #[test]
-fn each_file_rollout_scenario_ends_with_the_expected_revision() {
-    let (from, trace) = (first_seed(), env_number("SIM_SEED").is_some());
+fn a_band_of_seeds_ends_each_file_rollout_with_the_expected_revision() {
+    let trace = env_number("SIM_SEED").is_some();
     let mut failures = Vec::new();
-    for seed in (from..).take(if trace { 1 } else { stories::ORDERS.len() }) {
+    for seed in script_seeds(stories::ORDERS.len() as u64) {
         let all = stories::all(stories::ORDERS[usize::try_from(seed % 6).unwrap()]).into_iter();
         for (name, steps, expected) in
             all.filter(|(name, ..)| requested_scenario().is_none_or(|wanted| wanted == *name))
         {
             let broken = stories::play(&steps, expected, Rules::default(), seed, trace).err();
-            failures.extend(broken.map(|it| format!("SIM_SCENARIO='{name}' SIM_SEED={seed}: {it}")));
+            failures.extend(broken.map(|it| format!("{it}\n  replay: scripts/sim --scenario {name:?} --seed {seed}")));
         }
     }
-    assert!(failures.is_empty(), "{failures:#?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn the_suggested_commands_resolve_any_two_problems_during_a_pause_or_freeze() {
+fn a_band_of_seeds_resolves_any_two_problems_with_the_suggested_commands() {
     use advice::{Problem, Wait};
-    let from = first_seed();
+    let name = Scenario::ADVICE.name;
+    if requested_scenario().is_some_and(|requested| requested != name) {
+        return;
+    }
     let mut failures = Vec::new();
-    for seed in from..from + env_number("SIM_SEEDS").unwrap_or(1) {
+    for seed in script_seeds(1) {
+        let replay = format!("replay: scripts/sim --scenario {name} --seed {seed}");
         for (index, first) in Problem::ALL.into_iter().enumerate() {
             for second in Problem::ALL.into_iter().skip(index + 1) {
                 for wait in [Wait::Pause, Wait::Freeze] {
                     let broken = advice::play(wait, [first, second], Rules::default(), seed).err();
-                    failures.extend(broken.map(|it| format!("SIM_SEED={seed} {wait:?} {first:?} {second:?}: {it}")));
+                    failures.extend(broken.map(|it| format!("{wait:?} {first:?} {second:?}: {it}\n  {replay}")));
                 }
             }
         }
     }
-    assert!(failures.is_empty(), "{failures:#?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]

@@ -53,15 +53,9 @@ fn selected_scenarios() -> Vec<Scenario> {
     }
 }
 
-/// Returns the start of a seed range. `scripts/test` derives `SIM_FROM` from the commit, so that a failure repeats.
+/// Returns the start of a seed range. It is the same in every run, unless `scripts/sim` chooses another one.
 pub(crate) fn first_seed() -> u64 {
-    env_number("SIM_SEED").or_else(|| env_number("SIM_FROM")).unwrap_or_else(seed_from_clock)
-}
-
-#[expect(clippy::disallowed_methods, reason = "new seeds each time are the point; they are printed")]
-fn seed_from_clock() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
-    since.as_secs() * 1_000_000
+    env_number("SIM_SEED").or_else(|| env_number("SIM_FROM")).unwrap_or(1)
 }
 
 /// Seeds that once found a defect, kept as regression tests.
