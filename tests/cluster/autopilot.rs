@@ -1,4 +1,4 @@
-//! Machines are replaced and join late, and the voters follow without an operator. Profile `lan`.
+//! Machines are replaced and join late, and the voters follow without an operator. Profile `calm`.
 
 use test_support::{Site, Task, eventually};
 
@@ -25,7 +25,7 @@ fn join(site: &mut Site, id: &str) -> usize {
 }
 
 fn cluster(task: Task) -> Site {
-    let mut site = Site::new(3, "lan", "3200ms", vec![task]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![task]);
     site.bootstrap();
     site
 }

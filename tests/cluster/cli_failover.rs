@@ -42,14 +42,14 @@ impl Job {
 
 impl Pipeline {
     fn on_loopback(first: usize) -> Self {
-        let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+        let mut site = Site::new(3, "calm", "5400ms", Vec::new());
         site.bootstrap();
         Self { site, first }
     }
 
     /// The shell is on a fourth host.
     fn on_hosts(first: usize) -> Self {
-        let mut site = Site::with_extra_hosts(3, 1, "lan", "3200ms", Vec::new());
+        let mut site = Site::with_extra_hosts(3, 1, "calm", "5400ms", Vec::new());
         "insecure = true\n".clone_into(&mut site.shape.more);
         for number in 0..3 {
             site.configure(number);

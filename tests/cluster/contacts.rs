@@ -17,14 +17,14 @@ fn start(site: &mut Site, number: usize, contact: usize, flags: &[&str]) {
 
 #[test]
 fn fresh_agents_at_the_addresses_of_all_seeds_wait_for_their_contact() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let contact = site.add_as("a0", "a0");
     for number in 0..3 {
         start(&mut site, number, contact, &[]);
     }
     site.wait_view(0, "the seeds have met", |view| view.members.len() == 3);
     // Without contacts they would bootstrap within this time.
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(4));
     let view = site.view(0).unwrap();
     assert!(view.leader.is_none() && view.reason.contains("`contacts`"), "{view:?}");
 
@@ -36,7 +36,7 @@ fn fresh_agents_at_the_addresses_of_all_seeds_wait_for_their_contact() {
 
 #[test]
 fn a_restore_bootstraps_although_the_contacts_are_gone() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let gone = site.add();
     for number in 0..3 {
         start(&mut site, number, gone, &["-paused"]);

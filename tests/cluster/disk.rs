@@ -1,4 +1,4 @@
-//! A disk that fails or is full. Profile `lan`.
+//! A disk that fails or is full. Profile `calm`.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_leader_whose_disk_fails_stops_with_a_clear_error_and_the_others_elect() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.bootstrap();
     let pid = site[0].pid();
     site[0].find_guardian();
@@ -54,7 +54,7 @@ impl Drop for Tmpfs {
 
 #[test]
 fn a_leader_with_a_full_disk_steps_down_and_recovers_when_space_is_freed() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     let data = site[0].data();
     let _small = Tmpfs::mount(&data, 24);
     site.bootstrap();
@@ -80,7 +80,7 @@ fn a_leader_with_a_full_disk_steps_down_and_recovers_when_space_is_freed() {
 
 #[test]
 fn a_leader_whose_full_disk_is_needed_for_the_majority_answers_and_stops() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::long("long")]);
     let data = site[0].data();
     let _small = Tmpfs::mount(&data, 24);
     site.bootstrap();

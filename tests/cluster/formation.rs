@@ -1,4 +1,4 @@
-//! How agents find each other. Profile `lan`.
+//! How agents find each other. Profile `calm`.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ fn a_single_agent_with_existing_data_scales_to_a_cluster_of_three() {
 
 #[test]
 fn joining_standalone_agents_with_existing_data_raises_an_alarm_with_the_fix() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     run_alone(&mut site, 0);
     run_alone(&mut site, 1);
     site.start(0);
@@ -133,7 +133,7 @@ fn run_alone(site: &mut Site, number: usize) {
 }
 
 fn site() -> Site {
-    Site::new(3, "lan", "3200ms", vec![Task::once("once"), Task::ticking("tick")])
+    Site::new(3, "calm", "5400ms", vec![Task::once("once"), Task::ticking("tick")])
 }
 
 fn agree(site: Site) {

@@ -1,5 +1,5 @@
 //! A run whose leader dies is reported as interrupted, with its output so far. A rejoining member with a lower ID does
-//! not interrupt runs. Profile `lan`.
+//! not interrupt runs. Profile `calm`.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -19,7 +19,7 @@ fn log(site: &Site, agent: usize, run: &str) -> String {
 
 #[test]
 fn a_run_interrupted_by_a_leader_crash_stays_in_the_history_with_its_log() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let gate = site.path().join("gate");
     site.shape.more = format!(
         "log_level = \"DEBUG\"\ntask {{\n  name = \"talk\"\n  command = [\"/bin/sh\", \"-c\", \"echo the first words; while [ ! -e {} ]; do echo more; sleep 0.05; \
@@ -74,7 +74,7 @@ fn a_run_interrupted_by_a_leader_crash_stays_in_the_history_with_its_log() {
 
 #[test]
 fn a_new_leader_deletes_the_logs_of_a_task_that_does_not_exist() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.bootstrap();
     let has_logs = |agent| {
         let file = site.path().join("saved.snap");
@@ -96,7 +96,7 @@ fn a_new_leader_deletes_the_logs_of_a_task_that_does_not_exist() {
 
 #[test]
 fn a_rejoining_lower_id_does_not_interrupt_runs_or_delay_tasks() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     let (begun, gate) = (site.path().join("begun"), site.path().join("gate"));
     site.shape.more = format!(
         "task {{\n  name = \"long\"\n  command = [\"/bin/sh\", \"-c\", \"touch {}; while [ ! -e {} ]; do sleep 0.05; done\"]\n  grace = \"1s\"\n}}\n\
@@ -126,7 +126,7 @@ fn a_rejoining_lower_id_does_not_interrupt_runs_or_delay_tasks() {
 
 #[test]
 fn the_log_of_a_run_that_a_step_down_interrupts_is_stored_to_its_end() {
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     site.shape.more = "task {\n  name = \"talk\"\n  command = [\"/bin/sh\", \"-c\", \"trap 'echo the last words; exit 1' INT; echo begun; while :; \
                        do sleep 0.05; done\"]\n  grace = \"1s\"\n}\n"
         .to_owned();

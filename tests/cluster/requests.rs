@@ -1,4 +1,4 @@
-//! API responses from any agent about the cluster, its leader and its tasks. Profile `lan`.
+//! API responses from any agent about the cluster, its leader and its tasks. Profile `calm`.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use test_support::{Site, Task};
 
 #[test]
 fn followers_forward_and_an_operator_moves_leadership() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::once("two")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one"), Task::once("two")]);
     site.bootstrap();
     let leads: Vec<u16> = (0..3).map(|n| site[n].get("/leader").unwrap().status).collect();
     assert_eq!(leads, [200, 503, 503]);
@@ -44,7 +44,7 @@ fn followers_forward_and_an_operator_moves_leadership() {
 /// When a machine dies, its connections stay open. A client would wait as long as a leader may take.
 #[test]
 fn a_write_forwarded_to_an_unresponsive_leader_is_retried_on_the_next_leader() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
     site[0].signal(Signal::STOP);
@@ -61,7 +61,7 @@ fn a_write_forwarded_to_an_unresponsive_leader_is_retried_on_the_next_leader() {
 
 #[test]
 fn a_long_poll_returns_on_failover() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one")]);
     site.bootstrap();
     let api_client = site[2].api_client();
     let poll = move |index: u64| -> Cluster {

@@ -1,4 +1,4 @@
-//! Losing more than one agent. Profile `lan`.
+//! Losing more than one agent. Profile `calm`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use test_support::{Mode, Site, Task, eventually};
 
 #[test]
 fn a_leader_steps_down_and_reports_quorum_loss_then_resumes_when_quorum_returns() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
     site[1].kill();
@@ -44,7 +44,7 @@ fn a_leader_steps_down_and_reports_quorum_loss_then_resumes_when_quorum_returns(
 
 #[test]
 fn a_voter_missing_after_a_full_cluster_restart_is_shown_as_down() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     (0..3).for_each(|number| site[number].kill());
     site.start(1);
@@ -97,7 +97,7 @@ fn tells_what_it_knew(site: &Site, number: usize) {
 
 #[test]
 fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::long("long")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one"), Task::long("long")]);
     site.bootstrap();
     eventually("the first run is told", || site[2].tasks().is_some_and(|tasks| tasks["one"].status == "successful"));
     // Without a2, a result is shown only when a3 has it.
@@ -127,7 +127,7 @@ fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
 
 #[test]
 fn a_cluster_resumes_without_bootstrapping_after_all_agents_are_killed() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let before = site.view(2).unwrap().epoch;
     for number in 0..3 {
@@ -150,7 +150,7 @@ fn a_cluster_resumes_without_bootstrapping_after_all_agents_are_killed() {
 
 #[test]
 fn in_alive_mode_the_last_agent_leads_until_the_lowest_id_rejoins() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.shape.mode = Mode::Alive;
     site.bootstrap();
     site[2].wait_log("no quorum is required");

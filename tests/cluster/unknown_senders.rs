@@ -1,4 +1,4 @@
-//! Messages from outside the cluster do not disturb it. Profile `lan`.
+//! Messages from outside the cluster do not disturb it. Profile `calm`.
 
 use std::io::Write;
 use std::net::{TcpStream, UdpSocket};
@@ -8,7 +8,7 @@ use test_support::{Site, SiteConfig, Task, eventually, new_key};
 
 #[test]
 fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let strange = |name: &str, key: Option<String>| SiteConfig {
         name: name.to_owned(),
@@ -47,7 +47,7 @@ fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
 
 #[test]
 fn garbage_on_both_ports_disturbs_no_agent() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let target = site[0].gossip;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

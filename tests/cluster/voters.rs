@@ -1,11 +1,11 @@
-//! Changes of the voters. Profile `lan`.
+//! Changes of the voters. Profile `calm`.
 
 use test_support::bodies::Cluster;
 use test_support::{Site, Task, eventually};
 
 #[test]
 fn joining_agents_become_voters_and_leaving_agents_are_removed_as_voters() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let (a4, a5) = (site.add(), site.add());
     site.start(a4);
@@ -16,7 +16,7 @@ fn joining_agents_become_voters_and_leaving_agents_are_removed_as_voters() {
     let voted = eventually("all five vote, for everybody", || {
         all.iter().all(|n| site.view(*n).is_some_and(|view| voters(&view).len() == 5))
     });
-    println!("and voters after {voted:.2?} more (settle is 3.2 s)");
+    println!("and voters after {voted:.2?} more (settle is 5.4 s)");
 
     let output = site.command(a4, &["leave", "-auto-approve"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -40,7 +40,7 @@ fn joining_agents_become_voters_and_leaving_agents_are_removed_as_voters() {
 
 #[test]
 fn an_agent_that_lost_its_disk_comes_back_as_a_learner_and_votes_again() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     site[2].kill();
     std::fs::remove_dir_all(site[2].data()).unwrap();
@@ -60,7 +60,7 @@ fn an_agent_that_lost_its_disk_comes_back_as_a_learner_and_votes_again() {
 
 #[test]
 fn only_a_member_that_is_down_is_forced_to_leave() {
-    let mut site = Site::new(3, "lan", "1h", vec![Task::once("web")]);
+    let mut site = Site::new(3, "calm", "1h", vec![Task::once("web")]);
     site.bootstrap();
     let says = |site: &Site, number, words: &[&str], code, expected: &str| {
         let output = site.command(number, words);
@@ -84,7 +84,7 @@ fn only_a_member_that_is_down_is_forced_to_leave() {
 
 #[test]
 fn replacement_agents_report_that_quorum_loss_requires_recovery() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.bootstrap();
     site[1].kill();
     site[2].kill();

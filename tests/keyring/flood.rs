@@ -9,7 +9,7 @@ use quorate_proto::seal::{Encryptors, KIND_GOSSIP, Key, Ring};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt, SeedableRng};
 
-use crate::support::{founded, metric, no_election, undisturbed};
+use crate::support::{founded_with, metric, no_election, undisturbed};
 
 /// Short enough for CI.
 const SECONDS: u64 = 3;
@@ -61,7 +61,8 @@ impl HostileDatagrams {
 
 #[test]
 fn a_flood_of_hostile_datagrams_does_not_cost_the_leader_its_lease() {
-    let site = founded();
+    // The lease of the default profile must survive the flood.
+    let site = founded_with("lan", "3200ms");
     let hostile = HostileDatagrams::new(&site.shape.name, site.shape.key.as_ref().unwrap());
     let (seconds, rate) = (setting("QUORATE_FLOOD_SECONDS").unwrap_or(SECONDS), setting("QUORATE_FLOOD_RATE"));
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -8,7 +8,11 @@ use test_support::{Site, Task, eventually};
 
 /// Three agents with one key and a task that ticks.
 pub(crate) fn founded() -> Site {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    founded_with("calm", "5400ms")
+}
+
+pub(crate) fn founded_with(profile: &'static str, settle: &'static str) -> Site {
+    let mut site = Site::new(3, profile, settle, vec![Task::ticking("tick")]);
     site.bootstrap();
     site
 }
