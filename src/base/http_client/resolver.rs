@@ -2,11 +2,11 @@
 //!
 //! The C library waits five seconds for a silent name server, and the HTTP client waits even longer for a silent address.
 //! A request survives both, but a check with a short timeout would not. So [`timeout_after_lookup`] does not count the
-//! lookup, and silent addresses are tried last.
+//! lookup, unless the previous one failed, and silent addresses are tried last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::reachability::host_and_port;
+use crate::runtime;
 
 /// How long the test of a server's addresses waits for the first connection.
 const TEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,6 +30,8 @@ const TEST_GRACE: Duration = Duration::from_millis(250);
 type SilentAddresses = BTreeMap<String, Arc<OnceCell<Vec<IpAddr>>>>;
 
 static SILENT_ADDRESSES: Mutex<SilentAddresses> = Mutex::new(BTreeMap::new());
+/// The hosts whose last lookup failed.
+static UNRESOLVED_HOSTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 tokio::task_local! {
     /// The number of lookups that the work in [`timeout_after_lookup`] is waiting for.
@@ -67,9 +70,21 @@ impl Drop for PendingLookup {
 }
 
 /// Returns a host's addresses, without a port.
-pub(super) async fn lookup(host: &str) -> io::Result<Vec<SocketAddr>> {
-    let _pending = PendingLookup::start();
-    Ok(tokio::net::lookup_host((host, 0)).await?.collect())
+pub(super) async fn lookup(host: String) -> io::Result<Vec<SocketAddr>> {
+    // If no name server responds, a check that waited for each lookup would mostly pass on another request's connection.
+    let is_unresolved = lock(&UNRESOLVED_HOSTS).contains(&host);
+    let _pending = if is_unresolved { None } else { PendingLookup::start() };
+    // The result is recorded even if the request gives up.
+    let lookup = runtime::spawn_blocking(move || {
+        let result = (host.as_str(), 0).to_socket_addrs();
+        if result.is_ok() {
+            lock(&UNRESOLVED_HOSTS).remove(&host);
+        } else {
+            lock(&UNRESOLVED_HOSTS).insert(host);
+        }
+        result
+    });
+    Ok(lookup.await??.collect())
 }
 
 /// Moves a server's silent addresses to the end. They are tested once, and again after a [`PendingRequest`] was lost.
@@ -77,7 +92,7 @@ pub(super) async fn put_silent_last(addresses: &mut [SocketAddr], server: &Url) 
     // The HTTP client already tries IPv4 and IPv6 side by side.
     let has_alternative = |a: &SocketAddr| addresses.iter().any(|b| a != b && a.is_ipv4() == b.is_ipv4());
     let Some(port) = server.port_or_known_default().filter(|_| addresses.iter().any(has_alternative)) else { return };
-    let test = silent_addresses().entry(host_and_port(server)).or_default().clone();
+    let test = lock(&SILENT_ADDRESSES).entry(host_and_port(server)).or_default().clone();
     let silent = test.get_or_init(|| find_silent(addresses.iter().map(SocketAddr::ip).collect(), port)).await;
     addresses.stable_sort_by_key(|address| silent.contains(&address.ip()));
 }
@@ -108,13 +123,13 @@ impl PendingRequest<'_> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if let Some(server) = self.0 {
-            silent_addresses().remove(&host_and_port(server));
+            lock(&SILENT_ADDRESSES).remove(&host_and_port(server));
         }
     }
 }
 
-fn silent_addresses() -> MutexGuard<'static, SilentAddresses> {
-    SILENT_ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -172,6 +187,6 @@ mod tests {
         let server = Url::parse("http://localhost:1").unwrap();
         let mut addresses = ["[::1]:0", "127.0.0.1:0", "127.0.0.1:0"].map(|address| address.parse().unwrap());
         put_silent_last(&mut addresses, &server).await;
-        assert!(!silent_addresses().contains_key("localhost:1"));
+        assert!(!lock(&SILENT_ADDRESSES).contains_key("localhost:1"));
     }
 }

@@ -100,7 +100,7 @@ impl Resolve for Route {
         let server = is_direct.then(|| self.server.clone());
         Box::pin(async move {
             // The connection takes its port from the URL.
-            let mut addresses = resolver::lookup(&host).await?;
+            let mut addresses = resolver::lookup(host).await?;
             if let Some(server) = server {
                 resolver::put_silent_last(&mut addresses, &server).await;
             }
