@@ -77,6 +77,12 @@ impl Route {
         Ok(response)
     }
 
+    /// Completes when one of the server's addresses has fallen silent. A long poll should then start again, because it
+    /// may be waiting on that address.
+    pub async fn address_lost(&self) {
+        resolver::address_lost(&self.server).await;
+    }
+
     /// Returns an error message suffix that identifies this route's proxy. Empty if no proxy is used.
     pub fn proxy_hint(&self) -> String {
         proxy_suffix(self.proxy_for(&self.server))

@@ -52,7 +52,7 @@ pub(super) struct Http {
     pub(super) uses_tls: bool,
     /// `None` for a Unix socket.
     probe_target: Option<Arc<ProbeTarget>>,
-    route: Route,
+    pub(super) route: Route,
 }
 
 /// The server to probe, and the time and result of the last probe.

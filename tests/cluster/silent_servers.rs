@@ -100,6 +100,17 @@ fn a_silent_first_address_fails_no_check() {
 }
 
 #[test]
+fn a_watch_leaves_an_address_that_falls_silent_before_it_times_out() {
+    let cluster = Fixture::start("/etc/hosts", &hosts(), false, |_| {});
+    cluster.site.wait_leader(0, &[0, 1, 2]);
+    let log_before = cluster.site[0].log();
+    cluster.silence_first_address();
+    cluster.apply("second");
+    let log = cluster.site[0].log().split_off(log_before.len());
+    assert!(!log.contains("cannot reach Consul") && !log.contains("marked ineligible"), "{log}");
+}
+
+#[test]
 fn a_leader_that_reaches_no_name_server_gives_way() {
     let cluster = Fixture::start("/etc/resolv.conf", &name_servers(), false, |_| {});
     cluster.site.wait_leader(0, &[0, 1, 2]);

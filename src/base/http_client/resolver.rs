@@ -26,10 +26,17 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// An address is silent if it takes this much longer than the fastest one.
 const TEST_GRACE: Duration = Duration::from_millis(250);
 
-/// The silent addresses of each tested server, by host and port.
-type SilentAddresses = BTreeMap<String, Arc<OnceCell<Vec<IpAddr>>>>;
+/// What is known about the addresses of one server.
+#[derive(Default)]
+struct Addresses {
+    /// The current test. Concurrent connections share it.
+    test: Arc<OnceCell<()>>,
+    /// The silent addresses as of the last test in which another address responded.
+    silent: watch::Sender<Vec<IpAddr>>,
+}
 
-static SILENT_ADDRESSES: Mutex<SilentAddresses> = Mutex::new(BTreeMap::new());
+/// The servers, by host and port.
+static SERVERS: Mutex<BTreeMap<String, Addresses>> = Mutex::new(BTreeMap::new());
 /// The hosts whose last lookup failed.
 static UNRESOLVED_HOSTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
@@ -92,9 +99,31 @@ pub(super) async fn put_silent_last(addresses: &mut [SocketAddr], server: &Url) 
     // The HTTP client already tries IPv4 and IPv6 side by side.
     let has_alternative = |a: &SocketAddr| addresses.iter().any(|b| a != b && a.is_ipv4() == b.is_ipv4());
     let Some(port) = server.port_or_known_default().filter(|_| addresses.iter().any(has_alternative)) else { return };
-    let test = lock(&SILENT_ADDRESSES).entry(host_and_port(server)).or_default().clone();
-    let silent = test.get_or_init(|| find_silent(addresses.iter().map(SocketAddr::ip).collect(), port)).await;
-    addresses.stable_sort_by_key(|address| silent.contains(&address.ip()));
+    let (test, silent) = with_addresses(server, |known| (known.test.clone(), known.silent.clone()));
+    let run_test = async || {
+        let found = find_silent(addresses.iter().map(SocketAddr::ip).collect(), port).await;
+        if found.len() < addresses.len() {
+            // Only an address that falls silent wakes `address_lost`.
+            silent.send_if_modified(|silent| {
+                let previous = std::mem::replace(silent, found);
+                silent.iter().any(|ip| !previous.contains(ip))
+            });
+        }
+    };
+    test.get_or_init(run_test).await;
+    addresses.stable_sort_by_key(|address| silent.borrow().contains(&address.ip()));
+}
+
+/// Completes when one of a server's addresses is found to have fallen silent, while another one responds.
+pub(super) async fn address_lost(server: &Url) {
+    let mut silent = with_addresses(server, |known| known.silent.subscribe());
+    if silent.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+fn with_addresses<T>(server: &Url, access: impl FnOnce(&mut Addresses) -> T) -> T {
+    access(lock(&SERVERS).entry(host_and_port(server)).or_default())
 }
 
 /// Opens and closes one connection to each address. Returns those that neither accepted nor refused it in time.
@@ -123,7 +152,7 @@ impl PendingRequest<'_> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if let Some(server) = self.0 {
-            lock(&SILENT_ADDRESSES).remove(&host_and_port(server));
+            with_addresses(server, |known| known.test = Arc::default());
         }
     }
 }
@@ -174,7 +203,8 @@ mod tests {
             addresses
         };
         let fault = silent_listener(silent).await;
-        assert_eq!(order().await, [refusing, answering, silent]);
+        let ((), first_order) = tokio::join!(biased; address_lost(&server), order());
+        assert_eq!(first_order, [refusing, answering, silent]);
         drop(fault);
         PendingRequest(Some(&server)).record_response();
         assert_eq!(order().await, [refusing, answering, silent]);
@@ -187,6 +217,6 @@ mod tests {
         let server = Url::parse("http://localhost:1").unwrap();
         let mut addresses = ["[::1]:0", "127.0.0.1:0", "127.0.0.1:0"].map(|address| address.parse().unwrap());
         put_silent_last(&mut addresses, &server).await;
-        assert!(!lock(&SILENT_ADDRESSES).contains_key("localhost:1"));
+        assert!(!lock(&SERVERS).contains_key("localhost:1"));
     }
 }

@@ -135,7 +135,13 @@ impl Client {
         blocking: Option<Blocking>,
         last_index: Option<u64>,
     ) -> Result<Reply, ConsulError> {
-        let response = self.send(self.get(endpoint, blocking)).await?;
+        let response = loop {
+            tokio::select! {
+                biased;
+                response = self.send(self.get(endpoint, blocking)) => break response?,
+                () = self.http.route.address_lost() => {}
+            }
+        };
         self.has_responded.store(true, Ordering::Relaxed);
         let status = response.status();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
