@@ -114,6 +114,9 @@ impl Replication {
             );
         } else if node.acceptor.holder() != Some(from) || epoch > node.acceptor.promised_epoch() {
             self.pull_from_leader(node, addr, from, epoch, committed, now);
+        } else {
+            // The promise is still on its way to a slow disk. Nothing is granted yet, but the leader is known.
+            node.acceptor.extend_lease(node.timing.grant, now.mono);
         }
     }
 

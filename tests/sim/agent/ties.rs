@@ -62,10 +62,12 @@ impl World {
             self.becomes(if is_busy { 55 * SECOND } else { SECOND }, has_moved)?;
             self.machines.push_duration = self.machines.push_duration.filter(|_| !has_moved(self));
         }
+        self.run_until(self.now + 2 * SECOND)?;
+        let health = self.health_of(self.life_of(0).unwrap());
+        self.expect("slow leader", health.failure_tolerance() == 1, || format!("n1 reports {health:?}"))?;
         self.stats.count(if is_busy { "busy slow leaders" } else { "idle slow leaders" });
         self.check_leader_stays("slow leader")?;
-        // After any election, an executor with a slow disk may learn of the new leader too late for its run.
-        let is_harmless = self.stats.get("interrupted runs") == interruptions || self.scenario.delegates;
+        let is_harmless = self.stats.get("interrupted runs") == interruptions;
         self.expect("slow leader", is_harmless, || "a run was interrupted".to_owned())?;
         if self.rng.percent(50) {
             self.hosts.iter_mut().for_each(|host| host.disk.extra_latency = SECOND);
