@@ -363,9 +363,12 @@ impl Autopilot {
             .map_or(ReadinessGate::WaitingForPromotion, ReadinessGate::WaitingForLeader);
     }
 
-    /// Returns the members that respond to the leader but have stored nothing for twice the fault detection time.
-    fn stalled_members(&self, now: Now) -> impl Iterator<Item = &MemberId> {
-        self.member_reports.stalled(self.interval * probes::ATTEMPTS * 2, now.mono)
+    /// Returns the members that respond to the leader but have stored nothing for twice the fault detection time. An
+    /// ineligible voter gets three times as long: it may have a slow disk, and a large value takes several writes.
+    fn stalled_members<'a>(&'a self, context: Context<'a>) -> impl Iterator<Item = &'a MemberId> {
+        let timeout = self.interval * probes::ATTEMPTS * 2;
+        let timeout_of = move |id: &MemberId| if context.leadership.is_ineligible(id) { timeout * 3 } else { timeout };
+        self.member_reports.stalled(timeout_of, context.now.mono)
     }
 
     fn find_faults(&self, context: Context<'_>) -> Vec<Fault> {
@@ -373,7 +376,7 @@ impl Autopilot {
         let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
         let network_faults = self.probes.failed().map(|(id, protocol)| (id, Cause::Network(protocol)));
         let without_epoch = context.leadership.voters_without_epoch(context.now);
-        let storage_faults = self.stalled_members(context.now).chain(&without_epoch).map(|id| (id, Cause::Storage));
+        let storage_faults = self.stalled_members(context).chain(&without_epoch).map(|id| (id, Cause::Storage));
         let local_faults = network_faults.chain(storage_faults).map(|(id, cause)| Fault {
             member: id.clone(),
             peer: local_id.clone(),
@@ -401,7 +404,7 @@ impl Autopilot {
         let learners = replication_peers.iter().filter(|(id, peer)| peer.has_autopilot() && !live_voters.contains(id));
         let failing =
             self.faults.iter().map(|fault| if fault.member == local_id { &fault.peer } else { &fault.member });
-        let failing = failing.chain(self.stalled_members(context.now)).filter_map(|id| context.peers.get(id));
+        let failing = failing.chain(self.stalled_members(context)).filter_map(|id| context.peers.get(id));
         Assessment {
             new: self.member_reports.new_members(),
             unverified: learners

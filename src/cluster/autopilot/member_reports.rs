@@ -66,8 +66,15 @@ impl MemberReports {
         self.reported_faults.values().flat_map(|(faults, _)| faults).cloned()
     }
 
-    /// Returns the lagging members that have made no progress within the timeout.
-    pub(super) fn stalled(&self, timeout: Duration, now: Duration) -> impl Iterator<Item = &MemberId> {
-        self.lagging.iter().filter(move |(_, (_, stalled_since))| now >= *stalled_since + timeout).map(|(id, _)| id)
+    /// Returns the lagging members that have made no progress within their timeout.
+    pub(super) fn stalled(
+        &self,
+        timeout: impl Fn(&MemberId) -> Duration,
+        now: Duration,
+    ) -> impl Iterator<Item = &MemberId> {
+        self.lagging
+            .iter()
+            .filter(move |(id, (_, stalled_since))| now >= *stalled_since + timeout(id))
+            .map(|(id, _)| id)
     }
 }

@@ -115,6 +115,11 @@ impl Leadership {
             .filter(|applied| *applied < leader_state.writes().committed)
     }
 
+    /// Whether a leader has marked this voter as the last choice for leader.
+    pub(crate) fn is_ineligible(&self, id: &MemberId) -> bool {
+        super::election::succession::is_ineligible(&self.node, id)
+    }
+
     /// Returns the voters that are alive, but have not shown this leader in time that they stored its epoch.
     pub(crate) fn voters_without_epoch(&self, now: Now) -> Vec<MemberId> {
         self.election.leader_state().map(|it| it.voters_without_epoch(&self.node, now)).unwrap_or_default()

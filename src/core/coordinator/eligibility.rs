@@ -154,7 +154,7 @@ impl EligibilityTracker {
         let shortfalls = shortfalls(voter_reports, &view.observer, executors, task_exists);
         let local_report = reports.get(&view.observer).cloned().unwrap_or_default();
         let best = self.best_voters(&shortfalls, local_report, &view.observer, now);
-        let tied = reports.iter().filter(|(id, _)| best.contains(*id) && view.can_replicate(id)).collect_map();
+        let tied = reports.iter().filter(|(id, _)| best.contains(*id)).collect_map();
         self.ties.record_reports(&tied, &self.flagged_ineligible, executors, view, now);
         for id in live_ids {
             let eligibility = reports.get(id).map(|report| report.eligibility).unwrap_or_default();

@@ -27,6 +27,7 @@ struct Standing {
     changed_at: Duration,
     /// Whether the voter was passed over for a disk that is still slow. It stays behind if the others slow down too.
     was_slow_first: bool,
+    can_replicate: bool,
 }
 
 /// The standing of the voters in the latest reports.
@@ -56,7 +57,8 @@ impl Ties {
             (routes, is_slow, is_slow && is_first)
         };
         let scores: BTreeMap<_, _> = known.iter().map(|(id, it)| (*id, score(id, it))).collect_map();
-        let best = scores.values().min().filter(|_| known.len() == tied.len());
+        let usable = scores.iter().filter(|(id, _)| view.can_replicate(id));
+        let best = usable.map(|(_, score)| score).min().filter(|_| known.len() == tied.len());
         let standing = |id: &MemberId, score @ (routes, _, was_slow_first): (usize, bool, bool)| {
             let drawback = best.filter(|best| score > **best).map(|(fewest_routes, ..)| {
                 if routes > *fewest_routes {
@@ -66,7 +68,8 @@ impl Ties {
                 }
             });
             let unchanged = self.standings.get(id).filter(|it| it.drawback.is_some() == drawback.is_some());
-            Standing { drawback, changed_at: unchanged.map_or(now, |it| it.changed_at), was_slow_first }
+            let changed_at = unchanged.map_or(now, |it| it.changed_at);
+            Standing { drawback, changed_at, was_slow_first, can_replicate: view.can_replicate(id) }
         };
         self.standings = scores.iter().map(|(id, score)| ((*id).clone(), standing(id, *score))).collect_map();
     }
@@ -80,9 +83,9 @@ impl Ties {
         self.standing(voter).drawback
     }
 
-    /// Whether a voter is among the best, and none of them is better.
+    /// Whether a voter is among the best, can replicate, and has no drawback that the others lack.
     pub(super) fn is_winner(&self, voter: &MemberId) -> bool {
-        self.standings.get(voter).is_some_and(|it| it.drawback.is_none())
+        self.standings.get(voter).is_some_and(|it| it.drawback.is_none() && it.can_replicate)
     }
 
     /// Whether a voter has lost the tie for long enough to be passed over.

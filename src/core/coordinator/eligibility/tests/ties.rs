@@ -1,5 +1,7 @@
 //! Slow disks and broken routes, which only break ties.
 
+use quorate_proto::autopilot::{Cause, Fault};
+
 use super::*;
 
 #[test]
@@ -64,6 +66,16 @@ fn a_slow_voter_stays_last_until_its_recovery_delay_has_passed() {
         assert_eq!(leader.hear_reports([""; 3].map(voter), wait), []);
         assert_eq!(leader.hear_reports([""; 3].map(voter), 2), [MarkEligible(id("a1"))], "{wait}");
     }
+}
+
+#[test]
+fn a_voter_that_cannot_replicate_wins_no_tie_and_keeps_losing_one() {
+    let fault = |member| Fault { member: id(member), peer: id("a3"), cause: Cause::Storage };
+    let mut leader = Leader::new("a3");
+    leader.view.replication_faults = vec![fault("a1")];
+    leader.hear_reports(["", "slow", "slow"].map(voter), 60);
+    assert_eq!(break_tie(&mut leader), None);
+    assert_eq!(leader.hear_reports(["slow", "", ""].map(voter), 600), [MarkIneligible(id("a1"))]);
 }
 
 #[test]
