@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_terraform::literal::is_constant;
-use quorate_terraform::template::{ignored_error, is_template, is_template_variable, looks_like_template, variables};
+use quorate_terraform::template::{
+    ignored_error, is_template, is_template_variable, looks_like_template, syntax_error, variables,
+};
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::settings::EnvNames;
@@ -46,10 +48,10 @@ pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Diagnost
     warn_unparsed(file, problems);
 }
 
-/// Warns about the strings that would read a value if they could be parsed, and are used as plain text instead.
+/// Warns about the strings that would read a value if they could be parsed.
 pub(super) fn warn_unparsed(file: &Object, problems: &mut Diagnostics) {
     visit_object(file, &mut Vec::new(), &mut |text, node, path| {
-        let Some(error) = ignored_error(text) else { return };
+        let Some(error) = ignored_error(text).or_else(|| syntax_error(text)) else { return };
         let allows_templates = if has_prefix(path, &["task"]) {
             has_prefix(path, &["task", "run_env", "set"])
                 || has_prefix(path, &["task", "variables"]) && !is_constant(text)
@@ -57,7 +59,8 @@ pub(super) fn warn_unparsed(file: &Object, problems: &mut Diagnostics) {
             AGENT_SECRET_KEYS.iter().chain(&RUN_TEMPLATE_KEYS).any(|prefix| has_prefix(path, prefix))
         };
         if allows_templates {
-            let message = format!("`{}` is used as plain text, because its template cannot be parsed", path.join("."));
+            let result = if is_template(text) { "cannot be evaluated" } else { "is used as plain text" };
+            let message = format!("`{}` {result}, because its template cannot be parsed", path.join("."));
             problems.add(Diagnostic::warning(message).at(&node.span, "not evaluated").help(error.to_string()));
         }
     });

@@ -131,6 +131,11 @@ pub fn ignored_error(text: &str) -> Option<TemplateError> {
     parse::ignored_error(text).map(TemplateError)
 }
 
+/// Returns why a template cannot be parsed, so that rendering it fails.
+pub fn syntax_error(text: &str) -> Option<TemplateError> {
+    parse::template(text).err().map(TemplateError)
+}
+
 /// Whether a task variable's value is a template. A constant never is, regardless of what its strings contain.
 pub fn is_template_variable(text: &str) -> bool {
     text.contains("{{") && !literal::is_constant(text) && is_template(text)

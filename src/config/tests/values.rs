@@ -93,6 +93,15 @@ fn a_template_that_is_used_as_plain_text_has_a_warning_without_its_value() {
 }
 
 #[test]
+fn a_template_that_would_fail_every_run_has_a_warning() {
+    for text in ["{{ env `A` | trim }}", "{{ env `A` }", "{{ with secret `kv/x` }}{{ .Data.x }}"] {
+        let settings = good(&task(&format!("command = [\"true\"] run_env {{ set {{ A = {text:?} }} }}")));
+        let warnings = &settings.metadata.warnings;
+        assert!(warnings.iter().any(|it| it.message.contains("`task.run_env.set.A` cannot be evaluated")), "{text}");
+    }
+}
+
+#[test]
 fn a_task_file_has_the_warning_about_a_template_that_is_used_as_plain_text() {
     let dir = tempfile::tempdir().unwrap();
     let text = task(r#"module = "m/x" variables { v = "x{{ with env `A` }}" }"#);
