@@ -25,7 +25,9 @@ pub fn has_crlf(argv: &[impl AsRef<OsStr>], path: &OsStr) -> bool {
     let has_directory = program.as_os_str().as_encoded_bytes().contains(&b'/');
     let directories = if has_directory { vec![PathBuf::new()] } else { std::env::split_paths(path).collect() };
     let Some(script) = directories.iter().find_map(|directory| head(&directory.join(program))) else { return false };
-    let Some((interpreter, body)) = script.strip_prefix("#!").and_then(|rest| rest.split_once('\n')) else {
+    let Some((interpreter, body)) =
+        script.trim_start_matches('\u{feff}').strip_prefix("#!").and_then(|rest| rest.split_once('\n'))
+    else {
         return false;
     };
     interpreter.ends_with('\r') || body.contains("\r\n") && interpreter.split(' ').map(Path::new).any(is_shell)
@@ -57,6 +59,7 @@ mod tests {
             ("DIR/sync", "#!/bin/sh\r\ntrue\r\n", true),
             ("sync", "#!/usr/bin/env python3\r\npass\r\n", true),
             ("DIR/sync", "#!/usr/bin/env bash\ntrue\r\n", true),
+            ("DIR/sync", "\u{feff}#!/bin/sh\r\ntrue\r\n", true),
             ("sh DIR/sync", "true\r\n", true),
             ("/bin/bash -o pipefail DIR/sync", "# Edited on Windows.\ntrue\r\n", true),
             ("DIR/sync", "#!/bin/sh\ntrue\n", false),

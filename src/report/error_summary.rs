@@ -10,6 +10,8 @@ mod levels;
 mod tests;
 mod warnings;
 
+use quorate_base::script::CRLF_ADVICE;
+
 pub use self::attempts::{Attempts, same_cause};
 
 /// Maximum length of a summary, in characters.
@@ -57,12 +59,19 @@ const LOCAL_EXEC_TITLE: &str = "local-exec provisioner error";
 /// Returns the cause of a failure: Terraform's first error with its detail, or a command's last error messages.
 pub fn summarize(error: &str) -> String {
     let error = strip_colors(Attempts::parse(error).latest);
-    let diagnostics = diagnostics(&error);
+    match error.strip_suffix(CRLF_ADVICE).and_then(|it| it.strip_suffix('\n')) {
+        Some(output) => format!("{}; {CRLF_ADVICE}", summarize_attempt(output)),
+        None => summarize_attempt(&error),
+    }
+}
+
+fn summarize_attempt(error: &str) -> String {
+    let diagnostics = diagnostics(error);
     let Some((first, others)) = diagnostics.split_first() else {
         let is_terraform = error.starts_with("error tf-");
         let output =
-            if is_terraform { without_warnings(&error) } else { error.split(WARNINGS[1]).next().unwrap_or_default() };
-        return shorten(&output_cause(output).unwrap_or_else(|| error.clone()));
+            if is_terraform { without_warnings(error) } else { error.split(WARNINGS[1]).next().unwrap_or_default() };
+        return shorten(&output_cause(output).unwrap_or_else(|| error.to_owned()));
     };
     let cause = diagnostic_cause(first);
     // The omitted part may have had any number of errors.

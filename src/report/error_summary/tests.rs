@@ -198,3 +198,9 @@ fn routine_warnings_do_not_hide_the_cause() {
     assert!(summarize("error tf-validate for 'lb': Bad block\n\nWarning: unlisted provider").ends_with("Bad block"));
     assert_eq!(summarize("/a.py:1: UserWarning: no pool"), "/a.py:1: UserWarning: no pool");
 }
+
+#[test]
+fn the_advice_about_line_endings_follows_the_cause() {
+    let error = format!("sh failed with exit code 2: sync: 2: cd: can't cd to /tmp\r\n{CRLF_ADVICE}");
+    assert_eq!(summarize(&error), format!("sh failed with exit code 2: sync: 2: cd: can't cd to /tmp; {CRLF_ADVICE}"));
+}
