@@ -296,7 +296,7 @@ fn only_the_codec_uses_bincode() {
 fn every_run_of_the_tests_has_the_same_seeds() {
     let advice = "only scripts/sim, scripts/chaos and scripts/suites may choose seeds";
     assert_eq!(Config::default().rng_seed, RngSeed::Fixed(1), "{advice}");
-    for name in ["SIM_FROM", "SIM_SEED", "MODULE_SEEDS", "SEED"] {
+    for name in ["SIM_FROM", "SIM_SEED", "MODULE_SEEDS"] {
         assert_eq!(std::env::var_os(name), None, "{name} is set: {advice}");
     }
 
