@@ -157,8 +157,10 @@ impl Succession {
         };
         let deferred_until = match &self.designated_successor {
             Some((id, _)) if *id == node.me.id => return Some(earliest),
-            Some((id, until)) if node.peers.get(id).is_none_or(|peer| is_live(peer.state)) => *until,
-            _ => Duration::ZERO,
+            // Only a live successor is worth the long wait for a slow disk.
+            Some((id, _)) if is_more_eligible(node, id) && !node.peers.is_member_live(id) => Duration::ZERO,
+            Some((_, until)) => *until,
+            None => Duration::ZERO,
         };
         Some((earliest + rank_delay).max(deferred_until))
     }
