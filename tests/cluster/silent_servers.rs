@@ -49,13 +49,16 @@ impl Fixture {
         fixture
     }
 
-    /// Drops the packets that match on their way to the server.
+    /// Drops the incoming packets that match, on all hosts.
     fn drop_packets(&self, matcher: &str) {
-        nft(&self.site.net.as_ref().unwrap().host(3), &format!("add rule inet chaos in {matcher} drop"));
+        for host in self.site.net.as_ref().unwrap().hosts() {
+            nft(&host, &format!("add rule inet chaos in {matcher} drop"));
+        }
     }
 
     fn silence_first_address(&self) {
         self.drop_packets(&format!("ip daddr {FIRST}"));
+        self.drop_packets(&format!("ip saddr {FIRST}"));
     }
 
     /// Registers an instance, and waits until the device has it.
