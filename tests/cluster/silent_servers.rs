@@ -38,7 +38,9 @@ impl Fixture {
         let mount = format!("mount --bind {} {file} && exec \"$@\"", replacement.display());
         let address = format!("n1.node.consul:{}", consul.port());
         let check = if has_check { format!("check = {address:?}") } else { String::new() };
-        site.shape.more = format!("consul {{ address = {address:?} }}\ntarget \"fw\" {{ {check} }}{TASK}");
+        // By default, a connection expires just as the next check is due, which then may or may not open a new one.
+        let transport = "transport { idle_conn_timeout = \"4s\" }";
+        site.shape.more = format!("consul {{ address = {address:?}\n{transport} }}\ntarget \"fw\" {{ {check} }}{TASK}");
         for number in 0..3 {
             site[number].launcher = ["unshare", "--mount", "sh", "-c", &mount, "sh"].map(str::to_owned).into();
         }
