@@ -49,7 +49,7 @@ impl From<ProposeError> for BackupError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader | ProposeError::OutcomeUnknown => Self::Interrupted,
-            ProposeError::Rejected(reason) => {
+            ProposeError::Rejected(reason) | ProposeError::DiskFull(reason) => {
                 Self::Conflict(format!("the cluster cannot store the snapshot: {reason}"))
             }
         }

@@ -249,7 +249,7 @@ impl KeyringService {
             let entry = Entry { key: REGISTER.to_owned(), value: Some(next.encode()) };
             self.replica.propose(epoch, vec![entry]).await.map_err(|error| match error {
                 ProposeError::NotLeader => KeyringError::NotLeader,
-                ProposeError::Rejected(reason) => KeyringError::Failed(reason),
+                ProposeError::Rejected(reason) | ProposeError::DiskFull(reason) => KeyringError::Failed(reason),
                 ProposeError::OutcomeUnknown => KeyringError::LeadershipLost,
             })?;
             // Do this before any other write, so that new values use the new keys. In-flight values encrypted with the

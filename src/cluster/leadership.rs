@@ -316,6 +316,13 @@ impl Leadership {
         self.advance(now);
     }
 
+    /// Steps down if the disk is still full and another voter could store the blob.
+    pub(crate) fn handle_blob_rejected(&mut self, now: Now) {
+        if self.node.disk.has_fault() && self.election.leader_state().is_some_and(|term| !term.decides_alone()) {
+            self.resign("its disk is full, so only another leader can store what its runs write", now);
+        }
+    }
+
     /// Records that the disk accepts writes again.
     pub fn handle_disk_ok(&mut self, now: Now) {
         self.node.disk.clear_fault(&mut self.node.outputs, now);

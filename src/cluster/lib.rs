@@ -264,6 +264,13 @@ impl Cluster {
         self.process_outputs(now);
     }
 
+    /// Handles a blob that a run needs and the disk has no space for. A leader that waits for its runs before it
+    /// transfers leadership would wait in vain, so it steps down.
+    pub fn handle_blob_rejected(&mut self, now: Now) {
+        self.leadership.handle_blob_rejected(now);
+        self.process_outputs(now);
+    }
+
     /// Records that the disk accepts writes again.
     pub fn handle_disk_ok(&mut self, now: Now) {
         self.leadership.handle_disk_ok(now);

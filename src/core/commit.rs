@@ -28,9 +28,12 @@ pub enum ProposeError {
     /// Nothing was written, because this agent is not the leader in the write's epoch.
     #[error("this agent is no longer the leader for that epoch")]
     NotLeader,
-    /// Nothing was written, because the write is too large or the disk is full.
+    /// Nothing was written, because the write exceeds a limit. No leader would accept it.
     #[error("rejected: {0}")]
     Rejected(String),
+    /// Nothing was written, because this agent has no space for a large value. Another leader may have.
+    #[error("rejected: {0}")]
+    DiskFull(String),
     /// The write may or may not have taken effect.
     #[error("leadership was lost before a majority acknowledged the write; its outcome is unknown")]
     OutcomeUnknown,
@@ -150,7 +153,7 @@ impl<W, R> CommitQueue<W, R> {
     pub fn advance(&mut self, cluster: &mut Cluster, now: Now) -> bool {
         let mut has_proposed = false;
         for operation in std::mem::take(&mut self.waiting) {
-            if self.must_wait(&operation, cluster) {
+            if self.must_wait(&operation, cluster, now) {
                 self.waiting.push(operation);
                 continue;
             }
@@ -173,12 +176,14 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     /// Whether `operation` is blocked. `self.waiting` must contain only earlier operations.
-    fn must_wait(&self, operation: &Operation<W, R>, cluster: &Cluster) -> bool {
+    fn must_wait(&self, operation: &Operation<W, R>, cluster: &Cluster, now: Now) -> bool {
         let enforces_order = self.rules.is_enabled(Rule::WaitForEarlierWrites);
         let mut in_flight = self.in_flight.values().flat_map(|write| &write.previous_values);
         match operation {
             // Callers treat `NotLeader` as loss of leadership, so a write waits while the lease is suspended.
-            Operation::Write(write) if write.puts.is_none() || cluster.is_suspended() => true,
+            Operation::Write(_) if cluster.is_suspended() => true,
+            // The disk may hang. Once the term is over, the caller must be free to try the next leader.
+            Operation::Write(Write { puts: None, epoch, .. }) => leads_in(*epoch, cluster, now),
             _ if !enforces_order => false,
             Operation::Write(Write { keys, .. }) => {
                 in_flight.any(|(key, _)| keys.contains(key))
@@ -199,10 +204,14 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     fn propose(&mut self, write: Write<W>, cluster: &mut Cluster, now: Now) {
-        let Write { epoch, puts, expected_versions, caller, .. } = write;
+        let Write { epoch, keys, puts, expected_versions, caller, .. } = write;
         let puts = puts.unwrap_or(Ok(Vec::new())).and_then(|puts| check_key_limit(&puts, cluster).map(|()| puts));
         let outcome = match puts {
-            _ if cluster.lease(now).is_none_or(|lease| lease.epoch() != epoch) => Err(ProposeError::NotLeader),
+            _ if !leads_in(epoch, cluster, now) => Err(ProposeError::NotLeader),
+            Err(error @ ProposeError::DiskFull(_)) if keys.iter().any(|key| is_needed_by_runs(key)) => {
+                cluster.handle_blob_rejected(now);
+                Err(error)
+            }
             Err(error) => Err(error),
             Ok(mut puts) => {
                 let registers = cluster.registers();
@@ -244,6 +253,16 @@ impl<W, R> CommitQueue<W, R> {
             })
             .collect()
     }
+}
+
+fn leads_in(epoch: Epoch, cluster: &Cluster, now: Now) -> bool {
+    cluster.lease(now).is_some_and(|lease| lease.epoch() == epoch)
+}
+
+/// Whether a run cannot finish until this register is written. A run log, for example, can be lost.
+fn is_needed_by_runs(key: &str) -> bool {
+    let state_registers = [records::STATE, records::STATE_CONTENT, records::PART];
+    records::COORDINATOR_REGISTERS.iter().chain(&state_registers).any(|register| register.matches_key(key))
 }
 
 fn has_prefix(keys: &BTreeSet<String>, prefix: &str) -> bool {

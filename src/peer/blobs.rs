@@ -112,7 +112,7 @@ impl BlobWorker {
                     Ok((puts, blobs)) => (Ok(puts), blobs),
                     Err(error) if error.is_disk_full() => {
                         self.report_disk_full(&error);
-                        (Err(ProposeError::Rejected(error.to_string())), Vec::new())
+                        (Err(ProposeError::DiskFull(error.to_string())), Vec::new())
                     }
                     Err(error) => return Err(error),
                 };

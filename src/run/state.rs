@@ -181,6 +181,10 @@ impl<R: Registers> StateHandler<R> {
         }
     }
 
+    fn is_leader(&self) -> bool {
+        self.registers.leadership().is_some()
+    }
+
     fn task_lock(&self, task: &str) -> &AsyncMutex<()> {
         &self.task_locks[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % LOCK_STRIPES]
     }
@@ -362,6 +366,7 @@ fn write_error_response(error: ProposeError) -> StateResponse {
         ProposeError::NotLeader => not_leader_response(),
         ProposeError::OutcomeUnknown => StateResponse::Unknown(error.to_string()),
         ProposeError::Rejected(reason) => StateResponse::Invalid(reason),
+        ProposeError::DiskFull(reason) => StateResponse::NoLeader(reason),
     }
 }
 
@@ -543,6 +548,17 @@ mod tests {
             let response = handler.handle(call(1, lock("l"))).await;
             assert_eq!(matches!(response, StateResponse::Unknown(_)), lost, "{response:?}");
             assert_eq!(matches!(response, StateResponse::NoLeader(_)), !lost, "{response:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_full_disk_is_retried_but_a_size_limit_is_final() {
+        for (error, is_final) in
+            [(ProposeError::DiskFull(String::new()), false), (ProposeError::Rejected(String::new()), true)]
+        {
+            let handler = StateHandler::new(Slow { outcome: Some(error), ..Slow::new(9) }, LeadershipMode::Quorum);
+            let response = handler.handle(call(1, lock("l"))).await;
+            assert_eq!(matches!(response, StateResponse::NoLeader(_)), !is_final, "{response:?}");
         }
     }
 

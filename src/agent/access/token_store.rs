@@ -84,7 +84,7 @@ impl From<ProposeError> for TokenStoreError {
         match error {
             ProposeError::NotLeader => Self::NotLeader,
             ProposeError::OutcomeUnknown => Self::LeadershipLost,
-            ProposeError::Rejected(reason) => Self::Conflict(reason),
+            ProposeError::Rejected(reason) | ProposeError::DiskFull(reason) => Self::Conflict(reason),
         }
     }
 }

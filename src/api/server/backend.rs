@@ -74,11 +74,16 @@ struct RunApiContext {
 }
 
 impl RunApiContext {
-    /// Returns when a run started waiting for a leader, and whether an earlier request already waited.
-    fn leader_wait_start(&self, access: &StateAccess) -> (Duration, bool) {
-        let mut leader_waits = self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_waited = leader_waits.contains_key(&access.token.run);
-        (*leader_waits.entry(access.token.run).or_insert_with(|| clock::now().mono), has_waited)
+    /// Returns when a run started waiting for a leader, if an earlier request is still unanswered.
+    fn leader_wait_start(&self, access: &StateAccess) -> Option<Duration> {
+        self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).get(&access.token.run).copied()
+    }
+
+    /// Records that a request from `requested_at` has just failed. Returns when the run started waiting. An attempt that
+    /// hung on this agent's disk was no search for a leader, and does not use up the time for one.
+    fn begin_leader_wait(&self, access: &StateAccess, requested_at: Duration) -> Duration {
+        let started_at = requested_at.max(clock::now().mono.saturating_sub(limits::RETRY_WINDOW_MIN));
+        *self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).entry(access.token.run).or_insert(started_at)
     }
 
     fn clear_leader_wait(&self, access: &StateAccess) {
@@ -278,20 +283,26 @@ async fn parse_request(request: &HttpRequest, mut payload: web::Payload) -> Resu
 /// are rejected with 409, which Terraform does not retry. This leaves time to write the state to a file.
 async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &StateAccess) -> StateResponse {
     let retry_window = (access.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
-    let (wait_started_at, mut has_failed) = context.leader_wait_start(access);
-    let deadline = wait_started_at + retry_window;
+    let requested_at = clock::now().mono;
+    let mut deadline = context.leader_wait_start(access).map(|started_at| started_at + retry_window);
     let mut last_error = "the leader did not respond".to_owned();
     loop {
         // A call with a large state can be slow. After a failure, first send a probe that times out with the retry
         // window.
-        let probe_timeout = deadline.saturating_sub(clock::now().mono).max(limits::STATE_PROBE_TIMEOUT);
-        if !has_failed || try_call(context, &StateCall::probe(), probe_timeout, &mut last_error).await.is_some() {
-            if let Some(response) = try_call(context, &call, limits::STATE_ATTEMPT_TIMEOUT, &mut last_error).await {
-                context.clear_leader_wait(access);
-                return response;
+        let has_leader = match deadline {
+            Some(deadline) => {
+                let timeout = deadline.saturating_sub(clock::now().mono).max(limits::STATE_PROBE_TIMEOUT);
+                try_call(context, &StateCall::probe(), timeout, &mut last_error).await.is_some()
             }
-            has_failed = true;
+            None => true,
+        };
+        if has_leader
+            && let Some(response) = try_call(context, &call, limits::STATE_ATTEMPT_TIMEOUT, &mut last_error).await
+        {
+            context.clear_leader_wait(access);
+            return response;
         }
+        let deadline = *deadline.get_or_insert_with(|| context.begin_leader_wait(access, requested_at) + retry_window);
         if clock::now().mono >= deadline {
             return StateResponse::Conflict(format!("the state cannot be stored: {last_error}"));
         }

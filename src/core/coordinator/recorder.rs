@@ -175,7 +175,7 @@ impl Recorder {
             _ if self.epoch != Some(epoch) || self.batch.is_none() => {}
             Ok(()) => return self.next_batch(),
             // Later decisions build on this one, so it cannot be left out.
-            Err(ProposeError::Rejected(reason)) => {
+            Err(ProposeError::Rejected(reason) | ProposeError::DiskFull(reason)) => {
                 warn!(reason = reason, "failed to store a task change; later changes are waiting for it");
                 self.retry_at = Some(now.mono + RETRY_DELAY);
             }

@@ -141,7 +141,7 @@ impl Replica {
         drop(encrypted.in_flight);
         match outcome {
             Ok(()) => report.written += keys.len(),
-            Err(ProposeError::Rejected(reason)) => {
+            Err(ProposeError::Rejected(reason) | ProposeError::DiskFull(reason)) => {
                 report.write_errors.push(reason);
                 skipped_keys.extend(keys);
             }

@@ -39,7 +39,7 @@ impl FakeRegisters {
             self.put(key, value);
         }
         if entries.iter().any(|(_, entry)| self.rejected_key == Some(entry.key.as_str())) {
-            return Err(ProposeError::Rejected("the disk is full".to_owned()));
+            return Err(ProposeError::DiskFull("the disk is full".to_owned()));
         }
         for (version, entry) in entries {
             if self.entries.get(&entry.key).is_some_and(|(seq, _)| version.seq == Seq(*seq)) {

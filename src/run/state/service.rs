@@ -155,9 +155,19 @@ impl SingleMessageService {
     /// An agent that is partitioned from the leader, or is stopping after a failed write, does not know the leader, but
     /// its runs must still save their state.
     async fn handle_or_forward(&self, call: StateCall, try_all_members: bool) -> StateResponse {
-        let local_response = self.handler.handle(call.clone()).await;
-        if !matches!(local_response, StateResponse::NoLeader(_)) {
-            return local_response;
+        let mut views = self.views.clone();
+        let has_other_leader = |view: &Arc<View>| view.leader.as_ref().is_some_and(|leader| *leader != view.observer);
+        let local_response = tokio::select! {
+            biased;
+            response = self.handler.handle(call.clone()) => Some(response),
+            // This agent may have stepped down because its disk hangs, and the request with it.
+            Ok(_) = views.wait_for(has_other_leader) => None,
+        };
+        match local_response {
+            // A leader with a full disk has a better reason to give than a search for another leader.
+            Some(StateResponse::NoLeader(_)) if !self.handler.is_leader() => {}
+            Some(response) => return response,
+            None => {}
         }
         let view = self.views.borrow().clone();
         let (mut leader, mut members) = (None, Vec::new());
