@@ -253,6 +253,14 @@ impl Run {
         }
     }
 
+    /// Replaces the plan that is due for a review with a plain `apply`.
+    pub fn skip_review(&mut self) {
+        if self.stage == Stage::Step(StepKind::SavePlan) && self.purpose == RunPurpose::Review {
+            self.purpose = RunPurpose::Apply;
+            self.stage = self.stage_after_setup();
+        }
+    }
+
     /// Makes the run apply the plan in [`super::steps::PLAN_FILE`].
     #[must_use]
     pub fn with_approved_plan(self) -> Self {
@@ -305,13 +313,6 @@ impl Run {
     pub fn apply_plan(&mut self) {
         if self.stage == Stage::Review {
             self.stage = Stage::Step(StepKind::ApplyPlan);
-        }
-    }
-
-    /// Discards the plan under review and plans again.
-    pub fn replan(&mut self) {
-        if self.stage == Stage::Review {
-            self.stage = Stage::Step(StepKind::SavePlan);
         }
     }
 
@@ -531,6 +532,12 @@ impl Run {
 pub fn needs_init(stderr: &str, has_run_init: bool) -> bool {
     let output = StepOutput { stdout: "", stderr };
     if has_run_init { output.is_provider_missing() } else { output.needs_init() }
+}
+
+/// Whether this error says that the step could not begin: the state is locked, or the directory needs `init`.
+pub fn has_not_begun(stderr: &str) -> bool {
+    let output = StepOutput { stdout: "", stderr };
+    output.needs_init() || output.is_creation_locked() || output.contains("Error acquiring the state lock")
 }
 
 /// Whether this error of `plan -invoke` reports that an action uses `caller`, and a calling resource has no instance.

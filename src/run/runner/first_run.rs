@@ -1,9 +1,9 @@
 //! Checks a revision's first apply in a new location: from a stored copy, or on another agent if the module depends on
 //! its path.
 //!
-//! A module may read files that are not part of the revision, so such a run plans before it applies. If the plan
-//! deletes a resource of the last successful apply, a second plan with that apply's inputs shows whether the inputs are
-//! the cause. If they are not, an operator must approve the plan.
+//! A module may read files that are not part of the revision. Such a run therefore begins with a *baseline*: a plan of
+//! the last applied inputs that reads no resource. If that is empty, the module behaves as it did, and the run continues
+//! as usual. Otherwise its real plan needs approval if both delete a resource of the last successful apply.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -15,26 +15,25 @@ use quorate_core::records::{LAST_APPLY, LastApply};
 use quorate_core::task::Inputs;
 use quorate_guardian::Exit;
 use quorate_terraform::revision::ModuleLayout;
+use quorate_terraform::run::has_not_begun;
 use quorate_terraform::{StepKind, steps, workspace};
 use tracing::{debug, warn};
 
 use super::attempt_error::{AttemptError, blocking};
 use super::fingerprint::module_inputs;
+use super::processes::ProcessResult;
 use super::review::read_plan;
 use super::working_dir::WorkingDir;
 
 /// Maximum number of resources listed in a message. The plan lists them all.
 const LISTED_RESOURCES_MAX: usize = 3;
 
-/// The result of checking a plan.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// Continue with the task's normal review.
-    Pass,
-    /// The plan needs approval for this reason.
-    NeedsApproval(String),
-    /// The second plan overwrote this one, and its data sources may have written files. Plan and check again.
-    Replan,
+/// The result of planning the last applied inputs.
+enum Baseline {
+    /// The plan is empty.
+    Unchanged,
+    /// The plan has changes, and deletes these resources.
+    Changed(BTreeSet<String>),
 }
 
 /// Checks the plan for a revision's first apply in a new location.
@@ -43,8 +42,7 @@ pub(super) struct FirstRunCheck<'a> {
     last_apply: LastApply,
     /// See [`ModuleLayout::exposed_paths`].
     paths: Vec<(String, String)>,
-    /// The resources deleted by the plan with the last applied inputs, once known.
-    baseline_deletions: OnceLock<BTreeSet<String>>,
+    baseline: OnceLock<Baseline>,
 }
 
 impl<'a> FirstRunCheck<'a> {
@@ -71,36 +69,39 @@ impl<'a> FirstRunCheck<'a> {
         let last_apply = last_apply.filter(|last_apply| {
             Some(last_apply.revision) == revision.id() && applied_by != Some(last_apply.run.to_string())
         });
-        Ok(last_apply.map(|last_apply| Self { workspace, last_apply, paths, baseline_deletions: OnceLock::new() }))
+        Ok(last_apply.map(|last_apply| Self { workspace, last_apply, paths, baseline: OnceLock::new() }))
     }
 
-    /// Checks whether a JSON plan changes or deletes resources only because the module now runs in a different
-    /// location.
-    pub(super) async fn check_plan(&self, json: &[u8]) -> Result<Verdict, AttemptError> {
-        let run = self.workspace.run;
+    /// Whether the baseline must be planned before the real plan. With unchanged inputs, they are the same.
+    pub(super) fn needs_baseline(&self) -> bool {
+        self.baseline.get().is_none() && self.last_apply.inputs() != self.workspace.run.start.inputs
+    }
+
+    /// Whether the baseline shows that the module behaves here as it did in its last apply.
+    pub(super) fn has_passed(&self) -> bool {
+        matches!(self.baseline.get(), Some(Baseline::Unchanged))
+    }
+
+    /// Returns why a JSON plan needs approval, if it changes or deletes resources only because the module now runs in a
+    /// different location.
+    pub(super) fn approval_reason(&self, json: &[u8]) -> Result<Option<String>, AttemptError> {
         let plan = read_plan(json)?;
         let moved_resources = changed_by_module_path(&plan, &self.paths);
-        let mut deletions = deleted_resources(&plan, self.last_apply.resources.as_ref());
         if !moved_resources.is_empty() {
-            return Ok(self.require_approval(
-                "change",
-                &moved_resources,
-                "because a nested module has a different path there",
-            ));
+            let reason = "because a nested module has a different path there";
+            return Ok(Some(self.require_approval("change", &moved_resources, reason)));
         }
-        if !deletions.is_empty() && self.last_apply.inputs() != run.start.inputs {
-            let Some(baseline_deletions) = self.baseline_deletions.get() else {
-                let baseline_deletions = self.plan_last_inputs().await?;
-                self.baseline_deletions.get_or_init(|| baseline_deletions);
-                return Ok(Verdict::Replan);
-            };
-            deletions.retain(|address| baseline_deletions.contains(*address));
-        }
+        let mut deletions = deleted_resources(&plan, self.last_apply.resources.as_ref());
+        deletions.retain(|address| match self.baseline.get() {
+            Some(Baseline::Unchanged) => false,
+            Some(Baseline::Changed(deleted)) => deleted.contains(*address),
+            None => true,
+        });
         let reason = "even with the last applied inputs: the module may read files that are missing on this agent";
-        Ok(if deletions.is_empty() { Verdict::Pass } else { self.require_approval("delete", &deletions, reason) })
+        Ok((!deletions.is_empty()).then(|| self.require_approval("delete", &deletions, reason)))
     }
 
-    fn require_approval(&self, verb: &str, resources: &BTreeSet<&str>, reason: &str) -> Verdict {
+    fn require_approval(&self, verb: &str, resources: &BTreeSet<&str>, reason: &str) -> String {
         let run = self.workspace.run;
         let mut resource_list = resources.iter().take(LISTED_RESOURCES_MAX).copied().collect::<Vec<_>>().join(", ");
         if resources.len() > LISTED_RESOURCES_MAX {
@@ -110,43 +111,48 @@ impl<'a> FirstRunCheck<'a> {
             run.mask().redact_text(&format!("the first run on {} would {verb} {resource_list} {reason}", run.me));
         warn!(task = run.start.task.as_str(), "{text}");
         run.log_message(&text);
-        Verdict::NeedsApproval(text)
+        text
     }
 
-    /// Returns the resources that a plan with the last applied inputs deletes. Empty if that plan fails, because it may
-    /// look up an instance that no longer exists.
-    async fn plan_last_inputs(&self) -> Result<BTreeSet<String>, AttemptError> {
+    /// Plans the baseline. If that plan could not begin, returns its result: the real plan would have met the same lock or
+    /// directory. Any other failure deletes nothing, because the module may look up an instance that no longer exists.
+    pub(super) async fn plan_baseline(&self) -> Result<Option<ProcessResult>, AttemptError> {
         let run = self.workspace.run;
-        run.log_message(
-            "the first run on this agent would delete resources: checking with the last applied inputs; that \
-             plan is not applied",
-        );
-        let result = self.plan_with(&self.last_apply.inputs()).await;
+        run.log_message("first run on this agent: checking with the last applied inputs; that plan is not applied");
+        let result = self.plan_last_inputs().await;
         self.write_inputs(&run.start.inputs).await?;
-        match result {
+        let baseline = match result {
+            Ok(Ok(baseline)) => baseline,
+            Ok(Err(not_begun)) => return Ok(Some(not_begun)),
             Err(AttemptError::Failed(reason)) => {
                 warn!(task = run.start.task.as_str(), reason = reason, "failed to check the deletions of a first run");
                 run.log_message("failed to plan with the last applied inputs; continuing without that check");
-                Ok(BTreeSet::new())
+                Baseline::Changed(BTreeSet::new())
             }
-            result => result,
-        }
+            Err(error) => return Err(error),
+        };
+        self.baseline.get_or_init(|| baseline);
+        Ok(None)
     }
 
-    async fn plan_with(&self, inputs: &Inputs) -> Result<BTreeSet<String>, AttemptError> {
+    async fn plan_last_inputs(&self) -> Result<Result<Baseline, ProcessResult>, AttemptError> {
         let (workspace, mut json) = (self.workspace, Vec::new());
-        self.write_inputs(inputs).await?;
+        self.write_inputs(&self.last_apply.inputs()).await?;
         for kind in [StepKind::SavePlan, StepKind::ShowPlan] {
-            let step = steps::step(&workspace.binary, &workspace.run.start.task, kind);
+            let mut step = steps::step(&workspace.binary, &workspace.run.start.task, kind);
+            step.skip_refresh();
             let result = workspace.step(step, &workspace.env, &mut json).await?;
             match (kind, result.exit) {
-                (StepKind::SavePlan, Exit::Code(0)) => return Ok(BTreeSet::new()),
+                (StepKind::SavePlan, Exit::Code(0)) => return Ok(Ok(Baseline::Unchanged)),
                 (_, Exit::Code(0 | 2)) => {}
+                (StepKind::SavePlan, _) if has_not_begun(&String::from_utf8_lossy(&result.stderr)) => {
+                    return Ok(Err(result));
+                }
                 _ => return Err(AttemptError::Failed(result.with_tail(kind.as_str()))),
             }
         }
         let plan = read_plan(&json)?;
-        Ok(deleted_resources(&plan, None).into_iter().map(str::to_owned).collect_set())
+        Ok(Ok(Baseline::Changed(deleted_resources(&plan, None).into_iter().map(str::to_owned).collect_set())))
     }
 
     async fn write_inputs(&self, inputs: &Inputs) -> Result<(), AttemptError> {

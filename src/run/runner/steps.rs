@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 use super::actions::ActionTracker;
 use super::attempt_error::AttemptError;
 use super::fingerprint::InputHasher;
-use super::first_run::{FirstRunCheck, Verdict};
+use super::first_run::FirstRunCheck;
 use super::last_planner;
 use super::review::{PlanReview, ReviewDecision, read_plan};
 use super::state::location::StateLocation;
@@ -47,8 +47,10 @@ impl Steps<'_> {
         // An existing plan refers to the previous backend, and Terraform would write the state there.
         let (approved_plan, mut saved_plan) =
             if migration.origin.is_some() { (None, None) } else { (self.review.approved_plan().await?, saved_plan) };
+        // The baseline would overwrite the saved plan.
         if let Some(plan) = &saved_plan
-            && !plan.matches(run.wait_for(self.hasher.fingerprint()).await?)
+            && (self.first_run.is_some_and(FirstRunCheck::needs_baseline)
+                || !plan.matches(run.wait_for(self.hasher.fingerprint()).await?))
         {
             saved_plan = None;
         }
@@ -166,6 +168,13 @@ impl Steps<'_> {
                 Action::Exec(step) if step.kind == StepKind::Apply && ActionTracker(workspace).is_needed().await => {
                     steps.review_first();
                 }
+                Action::Exec(step)
+                    if step.kind == StepKind::SavePlan
+                        && let Some(check) = self.first_run.filter(|check| check.needs_baseline()) =>
+                {
+                    Box::pin(StateLocation(self.migrator).record(migration)).await?;
+                    Box::pin(self.check_first_run(check, steps, plan_source)).await?;
+                }
                 Action::Exec(step) => {
                     if !step.kind.is_setup() {
                         Box::pin(StateLocation(self.migrator).record(migration)).await?;
@@ -177,6 +186,25 @@ impl Steps<'_> {
                 }
             }
         }
+    }
+
+    /// Plans the baseline of a first run. If that passes, a plan that only this check would review is not needed.
+    async fn check_first_run(
+        &self,
+        check: &FirstRunCheck<'_>,
+        steps: &mut quorate_terraform::Run,
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<(), AttemptError> {
+        let run = self.workspace.run;
+        if let Some(result) = check.plan_baseline().await? {
+            steps.handle_exit(exit_of(&result), &result.stdout, &result.stderr);
+        } else if check.has_passed()
+            && matches!(plan_source, Some(PlanSource::New))
+            && !attempt::is_reviewed(run.start, run.deployment_role())
+        {
+            steps.skip_review();
+        }
+        Ok(())
     }
 
     /// Invokes the Terraform actions that earlier applies left incomplete. Terraform accepts only one per plan. Returns a
@@ -259,18 +287,7 @@ impl Steps<'_> {
         json: Vec<u8>,
         plan_source: Option<PlanSource<'_>>,
     ) -> Result<Option<String>, AttemptError> {
-        let verdict = match self.first_run {
-            Some(first_run) => Box::pin(first_run.check_plan(&json)).await?,
-            None => Verdict::Pass,
-        };
-        let approval_reason = match verdict {
-            Verdict::Pass => None,
-            Verdict::NeedsApproval(reason) => Some(reason),
-            Verdict::Replan => {
-                steps.replan();
-                return Ok(None);
-            }
-        };
+        let approval_reason = self.first_run.map(|check| check.approval_reason(&json)).transpose()?.flatten();
         match self.review.decide(steps.plan(), json, plan_source, approval_reason).await? {
             ReviewDecision::Apply => {
                 steps.apply_plan();
