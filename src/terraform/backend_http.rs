@@ -16,8 +16,8 @@ use quorate_core::state::Token;
 use quorate_proto::Epoch;
 use serde_json::Map;
 
-use super::Backend;
 use super::directory::{Directory, DirectoryError};
+use super::{Backend, durable};
 
 /// The prefix of the environment variables that configure the `http` backend.
 pub const ENV_PREFIX: &str = "TF_HTTP_";
@@ -124,9 +124,14 @@ pub fn collect_errored(dir: &Path, run: &str, note: &str, is_complete: impl Fn(&
         }
         name = format!("errored-{run}-{attempt}");
     }
-    directory.replace(&format!("{name}{UNREPORTED_SUFFIX}"), note.as_bytes()).map_err(io::Error::other)?;
-    directory.rename(ERRORED_STATE_FILE, &format!("{name}.tfstate"))?;
-    Ok(true)
+    // An empty file fits on a full disk. Without the note, the state only loses conflicts that it might have won.
+    let marker = format!("{name}{UNREPORTED_SUFFIX}");
+    if directory.replace_durably(&marker, note.as_bytes()).is_err() {
+        directory.create(&marker)?;
+    }
+    let file = format!("{name}.tfstate");
+    directory.rename(ERRORED_STATE_FILE, &file)?;
+    durable::flush_file(&directory, &file).map(|()| true)
 }
 
 /// Returns the states that were collected but not yet reported. Blocks on disk I/O.

@@ -153,14 +153,32 @@ impl Directory {
 
     /// Atomically replaces a file with this content (0640). Returns `false` if the content is unchanged.
     pub fn replace(&self, name: &str, content: &[u8]) -> Result<bool, DirectoryError> {
+        self.replace_with(name, content, |_| Ok(()))
+    }
+
+    /// Like [`Self::replace`], but after a power loss the file has the old or the new content, and is never empty.
+    pub fn replace_durably(&self, name: &str, content: &[u8]) -> Result<bool, DirectoryError> {
+        self.replace_with(name, content, |file| super::durable::flush(file))
+    }
+
+    fn replace_with(
+        &self,
+        name: &str,
+        content: &[u8],
+        flush: impl Fn(&File) -> io::Result<()>,
+    ) -> Result<bool, DirectoryError> {
         if self.has_content(name, content) {
             return Ok(false);
         }
         let temp_name = format!(".{name}.new");
-        let result = self
-            .write_new(&temp_name, content)
-            .and_then(|()| rustix::fs::renameat(&self.handle, &temp_name, &self.handle, name).map_err(io::Error::from));
-        result.map(|()| true).map_err(|e| self.io_error("write", name, e))
+        let write = || {
+            let mut file = self.create(&temp_name)?;
+            file.write_all(content)?;
+            flush(&file)?;
+            self.rename(&temp_name, name)?;
+            flush(&self.handle)
+        };
+        write().map(|()| true).map_err(|e| self.io_error("write", name, e))
     }
 
     /// Removes a file. Returns `false` if it did not exist.
@@ -174,10 +192,6 @@ impl Directory {
 
     fn io_error(&self, action: &'static str, name: &str, source: io::Error) -> DirectoryError {
         DirectoryError::Io { action, path: self.path.join(name), source }
-    }
-
-    fn write_new(&self, temp_name: &str, content: &[u8]) -> io::Result<()> {
-        self.create(temp_name)?.write_all(content)
     }
 
     /// Creates an empty file (0640), replacing any existing one.

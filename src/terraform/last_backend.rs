@@ -71,7 +71,7 @@ pub fn recorded_backend(dir: &Path) -> Result<Option<Backend>, DirectoryError> {
 pub fn record_cluster_backend(dir: &Path) -> Result<(), DirectoryError> {
     if recorded_backend(dir)?.is_none() {
         let record = br#"{"version":3,"backend":{"type":"http","config":{}}}"#;
-        Directory::open(&dir.join(DATA_DIR))?.replace(BACKEND_FILE, record)?;
+        Directory::open(&dir.join(DATA_DIR))?.replace_durably(BACKEND_FILE, record)?;
     }
     Ok(())
 }
@@ -159,7 +159,7 @@ fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryEr
     if read(&data_dir, MIGRATION_FILE)?.is_none() {
         let record = read(&data_dir, BACKEND_FILE)?.map(|record| String::from_utf8_lossy(&record).into_owned());
         let migration = serde_json::json!({"run": run, "note": record}).to_string();
-        data_dir.replace(MIGRATION_FILE, migration.as_bytes())?;
+        data_dir.replace_durably(MIGRATION_FILE, migration.as_bytes())?;
     }
     for name in [BACKEND_FILE, WORKSPACE_FILE, initialized::FILE] {
         data_dir.remove(name)?;
@@ -202,7 +202,7 @@ pub fn roll_back_migration(dir: &Path) -> Result<(), DirectoryError> {
         data_dir.remove(name)?;
     }
     if let Some(record) = migration.backend_record {
-        data_dir.replace(BACKEND_FILE, record.as_bytes())?;
+        data_dir.replace_durably(BACKEND_FILE, record.as_bytes())?;
     }
     data_dir.remove(MIGRATION_FILE).map(|_| ())
 }

@@ -26,6 +26,7 @@ pub mod backend_http;
 pub mod binary;
 pub mod cache;
 pub mod drift;
+pub mod durable;
 pub mod env;
 pub mod events;
 pub mod fingerprint;

@@ -71,12 +71,19 @@ impl StepKind {
         )
     }
 
+    /// Whether the step may change real resources.
+    pub fn applies(self) -> bool {
+        matches!(self, Self::ApplyPlan | Self::Apply)
+    }
+
+    /// Whether the step may write the task's state.
+    pub fn writes_state(self) -> bool {
+        self.applies() || matches!(self, Self::WorkspaceNew | Self::StatePush)
+    }
+
     /// Whether the step may lock the task's state.
     pub fn locks_state(self) -> bool {
-        matches!(
-            self,
-            Self::WorkspaceNew | Self::StatePush | Self::Plan | Self::SavePlan | Self::ApplyPlan | Self::Apply
-        )
+        self.writes_state() || matches!(self, Self::Plan | Self::SavePlan)
     }
 
     /// All steps.

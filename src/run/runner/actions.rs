@@ -179,7 +179,7 @@ impl ActionTracker<'_> {
             if is_in_cluster || content.is_empty() {
                 directory.remove(FILE)
             } else {
-                directory.replace(FILE, content.as_bytes())
+                directory.replace_durably(FILE, content.as_bytes())
             }
         };
         blocking(write).await.map(drop)

@@ -9,7 +9,7 @@ use quorate_core::coordinator::OneOffResult;
 use quorate_core::definition::spec::TerraformWork;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::revision::TerraformCli;
-use quorate_terraform::{SelectedBackend, initialized, trace_log, workspace};
+use quorate_terraform::{SelectedBackend, durable, initialized, trace_log, workspace};
 
 use super::actions::ActionTracker;
 use super::attempt_error::{AttemptError, blocking};
@@ -106,6 +106,8 @@ impl<'a> ModuleRun<'a> {
         let (dir, work, binary, state) =
             (run.dir().to_owned(), secrets.work(self.work).clone(), binary.clone(), state.clone());
         let write = move || {
+            durable::discard_unfinished_init(&dir, &program)
+                .map_err(|error| AttemptError::Failed(format!("failed to reset {}: {error}", dir.display())))?;
             workspace::write(&dir, &secrets.spec, &work, &inputs, &binary, &secrets.settings, &state)
                 .map_err(AttemptError::failed)?;
             if secrets.settings.persist_log

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -15,8 +16,8 @@ use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::{LinkedCodeSnapshot, LockFile, ProviderStore, Providers, TerraformCli};
-use quorate_terraform::{SelectedBackend, StepKind, initialized, last_backend};
-use tracing::debug;
+use quorate_terraform::{SelectedBackend, StepKind, durable, initialized, last_backend};
+use tracing::{debug, warn};
 
 use super::attempt_error::{AttemptError, blocking};
 use super::processes::{OutputKind, ProcessResult, end_span, propagate_trace};
@@ -318,6 +319,7 @@ impl WorkingDir<'_> {
         let mut stdout = Vec::new();
         let result = self.capture_output(spawn, false, &mut stdout).await;
         end_span(span, &result, &[0]);
+        self.flush_local_state().await;
         Ok((result?.error_if_stopped()?, stdout))
     }
 
@@ -368,6 +370,11 @@ impl WorkingDir<'_> {
             spawn.env.retain(|(key, _)| key != name);
             spawn.env.push((name.into(), value.into()));
         }
+        // A speculative plan's directory does not outlive it.
+        let is_lasting_init = kind == StepKind::Init && !run.start.is_speculative();
+        if is_lasting_init {
+            self.flush_init(|dir, _| durable::begin_init(dir)).await?;
+        }
         let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
         let listener =
             OutputListener::new(task, kind, has_json_events, self.terraform.settings.log && !is_data, self.progress);
@@ -397,7 +404,33 @@ impl WorkingDir<'_> {
             *self.effects() = effects;
         }
         drop(init_lock);
+        if is_lasting_init && !matches!(result, Err(AttemptError::GuardianLost(_))) {
+            self.flush_init(durable::finish_init).await?;
+        } else if kind.writes_state() {
+            self.flush_local_state().await;
+        }
         result?.error_if_stopped()
+    }
+
+    async fn flush_init(&self, flush: fn(&Path, &TerraformCli) -> io::Result<()>) -> Result<(), AttemptError> {
+        let (dir, program) = (self.run.dir().to_owned(), self.program.clone());
+        blocking(move || flush(&dir, &program).map_err(|error| format!("failed to flush {}: {error}", dir.display())))
+            .await
+    }
+
+    /// Returns the state file, if the backend is `local` and the run may write to it.
+    pub(super) fn local_state_path(&self) -> Option<PathBuf> {
+        let start = self.run.start;
+        durable::local_state_path(self.run.dir(), &self.state.backend, &start.task).filter(|_| start.writes_state())
+    }
+
+    /// Flushes the state of a `local` backend. A failure does not undo what Terraform did, so it fails no run.
+    async fn flush_local_state(&self) {
+        if let Some(path) = self.local_state_path()
+            && let Err(error) = blocking(move || durable::flush_local_state(&path)).await
+        {
+            warn!(task = self.run.start.task.as_str(), reason = error.message(), "failed to flush the local state");
+        }
     }
 
     /// Runs a process whose output is not logged, such as `show -json` (`is_plan`) or `state pull`. `output` receives

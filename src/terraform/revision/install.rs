@@ -87,7 +87,7 @@ impl TerraformCli {
     }
 
     /// Opens the data directory for the task in `dir`, creating it if needed.
-    pub(super) fn open_data_dir(&self, dir: &Path) -> io::Result<Directory> {
+    pub(crate) fn open_data_dir(&self, dir: &Path) -> io::Result<Directory> {
         let (task_dir, data_path) = (Directory::open_existing(dir)?, dir.join(&self.data_dir));
         match data_path.strip_prefix(dir) {
             Ok(relative_path) => {
@@ -161,7 +161,7 @@ impl Installation<'_> {
             match content.lock.as_deref().filter(|_| !has_lock) {
                 Some("") => drop(directory.remove(lock::FILE)?),
                 Some(text) => {
-                    directory.replace(lock::FILE, lock::for_cli(text, self.cli.kind).as_bytes())?;
+                    directory.replace_durably(lock::FILE, lock::for_cli(text, self.cli.kind).as_bytes())?;
                 }
                 None => {}
             }
@@ -268,7 +268,7 @@ impl Installation<'_> {
         placement::assign_directories(&mut manifest, self.dir, &self.cli.data_dir, |key| {
             modules.link_target(key).is_some()
         });
-        Ok(modules.dir.replace(manifest::FILE, &manifest.to_bytes()).map(drop)?)
+        Ok(modules.dir.replace_durably(manifest::FILE, &manifest.to_bytes()).map(drop)?)
     }
 
     /// Whether release 0.2 stored this revision without its module. Such a task runs whatever is in its directory.

@@ -16,6 +16,7 @@ use super::manifest::{self, Manifest};
 use super::pack::ModuleArchive;
 use super::tree::{self, Kind, Tree};
 use crate::directory::{Directory, DirectoryError};
+use crate::durable;
 use crate::initialized::is_configuration;
 
 const RECORD_FILE: &str = ".quorate-revision";
@@ -65,13 +66,20 @@ impl InstalledModules {
         Self { dir, record }
     }
 
+    /// Writes the record, once the packages that it vouches for are on disk.
     pub(super) fn write_record(&self, record: &InstallRecord) -> Result<(), DirectoryError> {
         for (key, copy) in &record.copies {
             if self.record.copies.get(key) != Some(copy) || self.recorded_files(key).is_none() {
+                self.flush_package(key)?;
                 self.record_files(key)?;
             }
         }
-        self.dir.replace(RECORD_FILE, &serde_json::to_vec(record).unwrap_or_default()).map(drop)
+        self.dir.replace_durably(RECORD_FILE, &serde_json::to_vec(record).unwrap_or_default()).map(drop)
+    }
+
+    fn flush_package(&self, key: &str) -> Result<(), DirectoryError> {
+        let result = tree::open_subdir(&self.dir, key).and_then(durable::flush_tree);
+        result.map_err(|source| DirectoryError::Io { action: "flush", path: self.dir.path().join(key), source })
     }
 
     /// Records the current files of a downloaded or unpacked package, configuration files first.
@@ -81,7 +89,7 @@ impl InstalledModules {
         let mut paths: Vec<String> = files.filter_map(|entry| String::from_utf8(entry.path).ok()).collect();
         paths.stable_sort_by_key(|path| !is_configuration(path));
         paths.truncate(FILE_LIST_MAX);
-        self.dir.replace(&file_list_name(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
+        self.dir.replace_durably(&file_list_name(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
     }
 
     fn recorded_files(&self, key: &str) -> Option<Vec<String>> {

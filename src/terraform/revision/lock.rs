@@ -86,7 +86,7 @@ pub fn unlock_outdated(dir: &Path, init_output: &str) -> io::Result<Vec<String>>
         let is_retained =
             |(provider, _): &(Option<&str>, &str)| !outdated.iter().any(|it| Some(it.as_str()) == *provider);
         let new_text: String = lines(&text).filter(is_retained).map(|(_, line)| line).collect();
-        directory.replace(FILE, new_text.as_bytes()).map_err(io::Error::other)?;
+        directory.replace_durably(FILE, new_text.as_bytes()).map_err(io::Error::other)?;
     }
     Ok(outdated)
 }
@@ -111,6 +111,6 @@ impl LockFile {
         if removed.is_empty() {
             return Ok(false);
         }
-        directory.replace(FILE, format!("{text}\n{removed}").as_bytes()).map(|_| true).map_err(io::Error::other)
+        directory.replace_durably(FILE, format!("{text}\n{removed}").as_bytes()).map(|_| true).map_err(io::Error::other)
     }
 }

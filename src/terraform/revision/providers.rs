@@ -20,6 +20,7 @@ use super::lock;
 use super::releases::{self, Releases};
 use super::tree::{self, Entry, Kind, Tree};
 use crate::directory::Directory;
+use crate::durable;
 
 /// The directory that contains the per-user provider stores.
 const STORES_DIR: &str = ".quorate-providers";
@@ -96,8 +97,10 @@ impl ProviderStore {
             create_readable_dir(&self.dir)?;
             remove_all(&temp_dir)?;
             copy(&source, &files, &temp_dir.join(&package))?;
+            durable::flush_tree(Directory::open_existing(&temp_dir)?)?;
             remove_all(&destination)?;
             fs::rename(temp_dir, &destination)?;
+            durable::flush(Directory::open_existing(&self.dir)?)?;
         }
         Ok(Some((package, destination)))
     }
@@ -154,7 +157,9 @@ impl Providers {
         }
         if is_changed {
             // This lock file has the checksums for this platform.
-            Directory::open_existing(dir)?.replace(lock::FILE, self.lock.as_bytes()).map_err(io::Error::other)?;
+            Directory::open_existing(dir)?
+                .replace_durably(lock::FILE, self.lock.as_bytes())
+                .map_err(io::Error::other)?;
         }
         Ok(())
     }
@@ -244,7 +249,6 @@ fn copy(source: &Tree, files: &Files, destination: &Path) -> io::Result<()> {
         let mut file = fs::File::create_new(path)?;
         io::copy(&mut source.open(&entry.path)?, &mut file)?;
         file.set_permissions(Permissions::from_mode(if entry.mode & 0o100 == 0 { 0o644 } else { 0o755 }))?;
-        file.sync_all()?;
     }
     Ok(())
 }
