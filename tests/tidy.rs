@@ -12,20 +12,35 @@ use proptest::test_runner::{Config, RngSeed};
 const CORE: &[(&str, &[&str])] = &[
     ("rules", &[]),
     ("ids", &[]),
-    ("hold", &["ids"]),
+    ("resource_changes", &[]),
+    ("hold", &["ids", "resource_changes"]),
     ("revision", &["ids"]),
     ("health", &["cluster", "definition", "ids", "revision"]),
     ("definition", &["ids", "revision"]),
-    ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
-    ("delegation", &["cluster", "definition", "ids", "revision", "task"]), // Its clock, its lease and its timing.
+    (
+        "task",
+        &[
+            "access",
+            "cluster",
+            "definition",
+            "hold",
+            "ids",
+            "resource_changes",
+            "revision",
+            "rollout",
+            "rules",
+            "workspace",
+        ],
+    ), // Only its version, see below.
+    ("delegation", &["cluster", "definition", "ids", "resource_changes", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "definition", "records", "task"]), // One layer with `records`, which names its types.
     ("registry", &["definition", "revision", "rules", "task"]),
     ("rollout", &["access", "definition", "ids", "parts", "rules"]),
     ("parts", &[]),
-    ("plan", &["definition", "ids", "revision", "task"]),
-    ("workspace", &["ids", "state"]),
+    ("plan", &["definition", "ids", "resource_changes", "revision", "task"]),
+    ("workspace", &["ids", "resource_changes", "state"]),
     ("extensible", &[]), // Every module may use it.
-    ("state", &["hold", "ids", "parts"]),
+    ("state", &["hold", "ids", "parts", "resource_changes"]),
     ("keyring", &[]),
     ("access", &[]),
     (
@@ -41,6 +56,7 @@ const CORE: &[(&str, &[&str])] = &[
             "keyring",
             "parts",
             "plan",
+            "resource_changes",
             "revision",
             "rollout",
             "registry",

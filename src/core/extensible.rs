@@ -10,6 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_proto::bincode_derive::de::{BorrowDecoder, Decoder};
+use quorate_proto::bincode_derive::enc::Encoder;
+use quorate_proto::bincode_derive::error::{DecodeError, EncodeError};
+use quorate_proto::bincode_derive::{BorrowDecode, Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 /// Preserves the record fields that a later release wrote.
@@ -20,6 +24,29 @@ pub struct UnknownFields(BTreeMap<String, serde_json::Value>);
 /// Whether a field has its default value and can be omitted.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// A field that is omitted from its struct's binary encoding, so that released agents can still decode the struct.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Unencoded<T>(pub T);
+
+impl<T> Encode for Unencoded<T> {
+    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
+        Ok(())
+    }
+}
+
+impl<T: Default, C> Decode<C> for Unencoded<T> {
+    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}
+
+impl<'de, T: Default, C> BorrowDecode<'de, C> for Unencoded<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
 }
 
 /// Stores a `Vec<u8>` or `[u8; N]` as base64, with `#[serde(with = "extensible::bytes")]`.

@@ -21,6 +21,7 @@ pub mod parts;
 pub mod plan;
 pub mod records;
 pub mod registry;
+pub mod resource_changes;
 pub mod restore;
 pub mod revision;
 pub mod rollout;

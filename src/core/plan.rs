@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use self::actions::Invocation;
+use crate::resource_changes::{Action, ChangeSummary, ResourceChange};
 use crate::revision::Digest;
-use crate::task::resource_changes::{Action, ChangeSummary, ResourceChange};
 
 /// The parts of a plan that Quorate uses, named as in `terraform show -json`.
 ///

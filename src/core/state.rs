@@ -41,9 +41,10 @@ pub use self::document::{
 };
 pub use self::file::{StateFile, StateVersion};
 pub use self::list::{LockSummary, StateSummary, UnsavedStateSummary, VersionSummary, summary};
-pub use self::orphans::{Orphans, Unencoded};
+pub use self::orphans::Orphans;
 pub use self::service::{StateResponseFuture, StateService};
 pub use self::token::Token;
+pub use crate::extensible::Unencoded;
 pub use crate::ids::ResourceId;
 pub use crate::parts;
 

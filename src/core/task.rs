@@ -51,7 +51,6 @@ mod outbox;
 pub mod output;
 pub(crate) mod preemption;
 pub mod report;
-pub mod resource_changes;
 mod run_kind;
 mod scheduler;
 pub mod seen_names;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::plan::{PlannedChange, PlannedResource, TerraformPlan};
-use quorate_core::task::resource_changes::{Action, ChangeSummary, ResourceChange};
+use quorate_core::resource_changes::{Action, ChangeSummary, ResourceChange};
 use serde_json::{Value, json};
 
 /// Whether a plan was created with the inputs, module and secrets of the last apply.

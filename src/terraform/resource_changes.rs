@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::task::resource_changes::{Action, ResourceChange};
+use quorate_core::resource_changes::{Action, ResourceChange};
 use serde::Deserialize;
 
 /// Collects the changed resources from the steps of one attempt.

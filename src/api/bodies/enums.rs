@@ -5,8 +5,8 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_core::access::{AnonymousPolicy, Role};
 use quorate_core::health::{HealthStatus, ProblemKind};
 use quorate_core::registry::DefinitionDiff;
+use quorate_core::resource_changes::Action;
 use quorate_core::task::report::{RunResult, Status};
-use quorate_core::task::resource_changes::Action;
 use quorate_core::task::{ChangeAction, ChangedKind, ObstacleKind};
 
 use super::open_enum::{ApiEnum, api_enum};

@@ -1,6 +1,6 @@
 //! Bodies for the resources in plans, runs, drift checks and states.
 
-use quorate_core::task::resource_changes::{Action, ChangeSummary, ResourceChange, ResourceChanges};
+use quorate_core::resource_changes::{Action, ChangeSummary, ResourceChange, ResourceChanges};
 use serde::{Deserialize, Serialize};
 
 use super::{OpenEnum, PlanSummary};

@@ -11,8 +11,8 @@ use quorate_agent::member_health::MemberHealth;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{Identity, RequiredPermission, Role, Scope, ScopedRoles, UnknownToken};
 use quorate_core::health::Dependency;
+use quorate_core::resource_changes::ResourceChanges;
 use quorate_core::task::report::TaskReport;
-use quorate_core::task::resource_changes::ResourceChanges;
 use quorate_report::tasks_snapshot::SourceReport;
 
 use super::error::ApiError;

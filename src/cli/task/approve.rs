@@ -172,7 +172,7 @@ pub(super) fn decision_text(plan: &PlanBody) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_api::bodies::PlanDecision;
-    use quorate_core::task::resource_changes::{ChangeSummary, ResourceChange};
+    use quorate_core::resource_changes::{ChangeSummary, ResourceChange};
 
     use super::*;
 

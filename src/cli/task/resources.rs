@@ -1,7 +1,7 @@
 //! Lists of changed resources as text.
 
 use quorate_api::bodies::ResourceChangeBody;
-use quorate_core::task::resource_changes::Action;
+use quorate_core::resource_changes::Action;
 
 use super::super::color::{Style, clean};
 use super::super::view::View;

@@ -9,8 +9,8 @@ use super::RemoteAttempt;
 use super::exits::DetachedRun;
 use crate::definition::Fingerprint;
 use crate::ids::ResourceId;
+use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::task::resource_changes::ResourceChanges;
 use crate::task::{Outcome, RunId, TaskName};
 
 /// The process that sends the request.

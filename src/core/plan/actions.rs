@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::sensitive;
 use crate::extensible::is_default;
+use crate::resource_changes::ChangeSummary;
 use crate::revision::Digest;
-use crate::task::resource_changes::ChangeSummary;
 
 /// Bounds the search for a common order, which does not exist if resources list actions in opposite orders.
 const SORT_ROUNDS: usize = 16;

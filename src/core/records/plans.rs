@@ -20,8 +20,8 @@ use crate::definition::review::ReviewSettings;
 use crate::parts::{Manifest, PartSet};
 use crate::plan::TerraformPlan;
 use crate::plan::actions::{Invocation, summary_text};
-pub use crate::task::resource_changes::ChangeSummary;
-use crate::task::resource_changes::ResourceChange;
+pub use crate::resource_changes::ChangeSummary;
+use crate::resource_changes::ResourceChange;
 use crate::task::{Obstacle, ObstacleKind, RunId, TaskName};
 
 /// A sentinel [`PlanRecord::fingerprint`] that matches no inputs. Sent to a run when the approved plan's revision,

@@ -14,9 +14,10 @@ use super::content::{ContentKind, StateMetadata, derive_lineage, with_lineage};
 use super::document::{Lock, StateIndex, UnsavedStateRecord, Version, content_key};
 use super::file::StateFile;
 use super::list::{StateSummary, summary};
-use super::orphans::{Orphans, Unencoded};
+use super::orphans::Orphans;
 use super::parts::Manifest;
 use super::token::Token;
+use crate::extensible::Unencoded;
 use crate::ids::RunId;
 
 /// Maximum lock ID length. Terraform uses a UUID.

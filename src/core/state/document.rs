@@ -6,9 +6,10 @@ use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
 use super::content::StateMetadata;
-use super::orphans::{Orphans, Unencoded};
+use super::orphans::Orphans;
 use super::token::Token;
 use super::{RETAINED_VERSIONS, UNSAVED_STATES_MAX};
+use crate::extensible::Unencoded;
 use crate::ids::RunId;
 
 /// The key prefix for state indexes. No other key has this prefix.

@@ -4,7 +4,8 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::document::{Lock, StateIndex, UnsavedStateRecord, Version};
-use super::orphans::{Orphans, Unencoded};
+use super::orphans::Orphans;
+use crate::extensible::Unencoded;
 use quorate_proto::hex;
 
 /// A task's state without its contents.

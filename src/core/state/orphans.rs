@@ -1,9 +1,6 @@
 //! The resources that an unsaved state has and the stored state does not. If they still exist, nothing manages them.
 
-use quorate_proto::bincode_derive::de::{BorrowDecoder, Decoder};
-use quorate_proto::bincode_derive::enc::Encoder;
-use quorate_proto::bincode_derive::error::{DecodeError, EncodeError};
-use quorate_proto::bincode_derive::{BorrowDecode, Decode, Encode};
+use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::StateFile;
@@ -34,28 +31,5 @@ impl Orphans {
             orphans.addresses.extend((size <= ADDRESS_BYTES_MAX).then(|| address.clone()));
         }
         Some(orphans)
-    }
-}
-
-/// A field that is omitted from its struct's binary encoding, so that released agents can still decode the struct.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Unencoded<T>(pub T);
-
-impl<T> Encode for Unencoded<T> {
-    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
-        Ok(())
-    }
-}
-
-impl<T: Default, C> Decode<C> for Unencoded<T> {
-    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
-        Ok(Self::default())
-    }
-}
-
-impl<'de, T: Default, C> BorrowDecode<'de, C> for Unencoded<T> {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
-        Ok(Self::default())
     }
 }

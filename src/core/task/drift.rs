@@ -5,8 +5,8 @@ use std::sync::Arc;
 use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
 
-use super::resource_changes::ResourceChanges;
 use crate::extensible;
+use crate::resource_changes::ResourceChanges;
 use crate::task::RunId;
 
 /// The result of the last drift check, persisted for the next leader.

@@ -10,11 +10,11 @@ use super::conflicts::KeyConflict;
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
-use super::resource_changes::ResourceChanges;
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::Site;
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
+use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
 use crate::task::{Obstacle, RunId, TaskName};
 

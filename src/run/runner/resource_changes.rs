@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use quorate_core::task::resource_changes::{ResourceChange, ResourceChanges};
+use quorate_core::resource_changes::{ResourceChange, ResourceChanges};
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::resource_changes::Collector;
 

@@ -8,9 +8,9 @@ use quorate_proto::message::INLINE_MAX;
 
 use super::*;
 use crate::extensible::UnknownFields;
+use crate::resource_changes::{Action, ResourceChange, ResourceChanges};
 use crate::task::drift::{DetectedDrift, DriftState};
 use crate::task::report::RunResult;
-use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
 use crate::task::{ChangedKind, InputHashes, RunId};
 
 /// A leader with one task, and the registers.

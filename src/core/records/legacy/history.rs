@@ -519,7 +519,7 @@ mod tests {
 
     #[test]
     fn old_events_keep_resource_counts_but_drop_addresses_to_fit_the_size_limit() {
-        use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
+        use crate::resource_changes::{Action, ResourceChange, ResourceChanges};
         let changes = |count: u64| {
             let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));
             Some(ResourceChanges::from_changes(created.collect()).into_stored())

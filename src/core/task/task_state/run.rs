@@ -8,11 +8,11 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::Moment;
 use crate::hold::Reason;
+use crate::resource_changes::ResourceChanges;
 use crate::task::applied::AttemptBasis;
 use crate::task::input_changes::InputChanges;
 use crate::task::output::Trigger;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::resource_changes::ResourceChanges;
 use crate::task::{RunId, RunKind};
 
 /// The maximum number of request tickets listed in an event.

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use crate::definition::spec::Buffer;
+use crate::resource_changes::ResourceChanges;
 use crate::rollout::{Effect, RolloutOrder};
 use crate::task::drift::DriftState;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
-use crate::task::resource_changes::ResourceChanges;
 use crate::task::scheduler::Scheduler;
 use crate::task::task_state::{ApprovalUse, Moment, ReplacedByReload, Run, RunPhase, TaskState};
 use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, preemption};

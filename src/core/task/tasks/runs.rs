@@ -4,9 +4,9 @@ use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
 
 use crate::definition::Fingerprint;
+use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
 use crate::rollout::{Outputs, RolloutOrder, Targets};
-use crate::task::resource_changes::ResourceChanges;
 use crate::task::task_state::ApprovalUse;
 use crate::task::task_states::TaskStates;
 use crate::task::{Moment, RunId, TaskName};

@@ -13,10 +13,10 @@ use quorate_proto::message::Entry;
 use super::run_details::{REGISTER_SIZE_MAX, id_prefix};
 use super::{DRIFTED_RESOURCES, RESOURCE_COUNTS, RESOURCE_NAMES};
 use crate::records::Values;
+use crate::resource_changes::{ChangeSummary, ResourceChanges};
 use crate::task::SavedHistory;
 use crate::task::drift::DriftState;
 use crate::task::report::RunEvent;
-use crate::task::resource_changes::{ChangeSummary, ResourceChanges};
 
 /// The resource change counts of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
