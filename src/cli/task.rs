@@ -242,6 +242,7 @@ fn render_task(
     let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
     text.push_str(&render_fields(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
+    text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
     text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, &task.name, now, view)));
     if view.is_terminal {
         text.extend(row.full_error().map(|error| failure::render(error, view)));

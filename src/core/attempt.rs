@@ -20,6 +20,19 @@ pub fn picks_up_edits(start: &StartAttempt) -> bool {
     start.manual.as_ref().is_none_or(ManualRun::includes_module_edits) && start.kind != RunKind::DriftCheck
 }
 
+/// Whether an earlier attempt of this run has left its apply open, so that it may have lost changes.
+pub fn follows_open_attempt(start: &StartAttempt) -> bool {
+    start.workspace.as_ref().and_then(|it| it.usage.open_apply.as_ref()).is_some_and(|apply| apply.run == start.run)
+}
+
+/// Whether this attempt prevents or withdraws its run's lost-apply warning if it loses nothing itself.
+pub fn may_withdraw_warning(start: &StartAttempt) -> bool {
+    (start.kind.applies() || start.kind == RunKind::Destroy)
+        && start.workspace.is_some()
+        && !start.spec.run.holds_lost_apply
+        && !follows_open_attempt(start)
+}
+
 /// Whether this attempt may be skipped based on its fingerprint. The fingerprint excludes dynamic secrets, which change
 /// on every run.
 pub fn may_skip(start: &StartAttempt, has_dynamic_secrets: bool) -> bool {

@@ -13,6 +13,7 @@
 //! | [`manual`] | manual Terraform commands and destroy runs |
 //! | [`after_restore`] | corrections to data that was restored from a snapshot |
 //! | [`workspaces`] | where each task's Terraform state is stored |
+//! | [`state_pushes`] | pushing the states that applies could not save to a backend |
 //! | [`renames`] | whether a newly configured task must wait for a removed task's Terraform state |
 //! | [`applied`] | persisting task histories, and retaining guard baselines after a removal or rename |
 //! | [`task_removal`] | which records and holds outlive a removed task |
@@ -75,6 +76,7 @@ mod sequence;
 mod snapshot;
 mod speculation;
 mod state;
+mod state_pushes;
 mod successes;
 mod task_removal;
 mod workspaces;
@@ -577,8 +579,9 @@ impl Coordinator {
         let delegator = self.delegator.poll_timeout();
         let deadlines =
             [tasks, state.recorder.poll_timeout(), self.leadership.poll_timeout(state.time.now), recovery, delegator];
+        let pushes = state_pushes::poll_timeout(state);
         let other_deadlines =
-            [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
+            [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout(), pushes];
         deadlines.into_iter().chain(other_deadlines).flatten().chain(state.term.callers.poll_timeout()).min()
     }
 
@@ -626,6 +629,7 @@ impl Coordinator {
             if state.is_recovered && state.registry.has_changes() {
                 definitions::apply_registry_changes(None, &mut self.runs, &self.recovery, state);
             }
+            state_pushes::advance(&mut Context::new(&self.leadership, &self.recovery, &mut self.runs, state));
             // No other run may start between a deployment's plan and its apply.
             if !(state.term.callers.has_deployment() && state.tasks.has_one_off_result()) {
                 deployment_queue::serve_queued(&mut Context::new(
@@ -670,6 +674,8 @@ impl Coordinator {
                     let preview = state.term.callers.take_preview(run);
                     if self.sequence.is_current_run(run) {
                         self.sequence.handle_one_off_finished(outcome, one_off_result.into(), &preview, state);
+                    } else if state_pushes::is_push(run, state) {
+                        state_pushes::handle_finished(run, &outcome, one_off_result, state);
                     } else {
                         if let Some(OneOffResult::Plan(plan)) = &mut one_off_result {
                             plan.append(&preview);

@@ -8,10 +8,14 @@
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use crate::extensible::{Unencoded, is_default};
 use crate::ids::RunId;
+use crate::resource_changes::ResourcesToCheck;
 
 /// Maximum number of holds and warnings per task.
 const MAX_HOLDS: usize = 10;
+/// What to do with a resource that the state is missing.
+const ORPHAN_ADVICE: &str = "import or delete them, unless another address manages the same object";
 
 /// Why a task has a hold or warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
@@ -80,6 +84,9 @@ pub struct Hold {
     pub run: Option<RunId>,
     /// The agent that executed the run.
     pub agent: Option<String>,
+    /// The resources that the run may have changed. Not in `text`, because addresses require the operate role.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resources: Unencoded<ResourcesToCheck>,
 }
 
 /// Serializes the run ID as bytes rather than as a string, as hold records require.
@@ -101,7 +108,8 @@ mod run_as_numbers {
 impl Hold {
     /// Creates a hold that `quorate state dismiss` releases.
     pub fn new(task: &str, reason: Reason, text: String) -> Self {
-        Self { reason, blocks: true, text, command: dismiss_command(task), since_ms: 0, run: None, agent: None }
+        let (command, resources) = (dismiss_command(task), Unencoded::default());
+        Self { reason, blocks: true, text, command, since_ms: 0, run: None, agent: None, resources }
     }
 
     /// Sets the run and agent that caused the hold.
@@ -114,7 +122,7 @@ impl Hold {
     pub fn lost_apply(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
             "the apply of run {run} on {agent} was killed or its machine failed, so the state may be missing \
-             resources that it created. Look for such resources, and import or delete them"
+             resources that it created. Look for such resources, and {ORPHAN_ADVICE}"
         );
         Self { blocks: false, ..Self::new(task, Reason::LostApply, text).with_run(run, &agent) }
     }
@@ -124,19 +132,38 @@ impl Hold {
         let text = format!(
             "a provider crashed or lost track of a new resource in run {run} on {agent}, so the state may be missing \
              resources, and the next apply may create duplicates. Look for the resources that the run was creating, \
-             and import or delete them"
+             and {ORPHAN_ADVICE}"
         );
         Self { text, ..Self::lost_apply(task, run, agent) }
     }
 
-    /// The warning for an apply whose unsaved state arrived too late for the next one.
-    pub fn superseded_apply(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
+    /// Creates the warning for an apply that could write its state neither to the backend nor to a file.
+    pub fn lost_state_file(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
-            "the apply of run {run} on {agent} could not save its state, and a later apply succeeded without it. Resources \
-             that it created may be orphaned. Find them with `quorate state list`, or in errored*.tfstate in the task \
-             directory on {agent}, and import or delete them. Do not push that file"
+            "the apply of run {run} on {agent} could not save its state, not even to a file, so the state may be \
+             missing resources that it created. Look for such resources, and {ORPHAN_ADVICE}"
         );
         Self { text, ..Self::lost_apply(task, run, agent) }
+    }
+
+    /// Returns the warning that replaces this unsaved-state hold, because the file arrived too late for the next apply.
+    pub fn superseded(&self, task: &str) -> Option<Self> {
+        let (run, agent) = (self.run?, self.agent.as_ref()?);
+        let text = format!(
+            "the apply of run {run} on {agent} could not save its state, and a later apply ran without it. Resources \
+             that it created may be orphaned: {ORPHAN_ADVICE}. Its state is in errored*.tfstate in the task directory on \
+             {agent}. Do not push that file"
+        );
+        Some(Self { text, resources: self.resources.clone(), ..Self::lost_apply(task, run, agent) })
+    }
+
+    /// Whether this run caused the hold on this agent.
+    pub fn is_from(&self, run: RunId, agent: &str) -> bool {
+        self.run == Some(run) && self.agent.as_deref() == Some(agent)
+    }
+
+    fn has_same_cause(&self, other: &Self) -> bool {
+        (self.reason, self.run, &self.agent) == (other.reason, other.run, &other.agent)
     }
 
     /// Formats the description and release command on one line.
@@ -164,6 +191,21 @@ pub enum HoldChange {
         /// The agent that has the file. Other attempts of the run may have executed elsewhere.
         agent: String,
     },
+    /// Removes a run's lost-apply warning, because the run changed nothing or saved its state.
+    Withdraw {
+        /// The run that lost nothing.
+        run: RunId,
+        /// The agent that executed it.
+        agent: String,
+    },
+    /// Removes an unsaved-state hold whose file conflicts only with what later runs wrote. The coordinator places a
+    /// warning instead if those were applies, and otherwise places the hold (X4).
+    Supersede {
+        /// The hold, with the resources that only its file has.
+        hold: Hold,
+        /// The later runs.
+        writers: Vec<RunId>,
+    },
     /// Removes all holds, because an operator has resolved them.
     Dismiss,
 }
@@ -175,20 +217,20 @@ impl HoldChange {
         match self {
             Self::Place(hold) => place(holds, hold, now_ms),
             Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
-            Self::Saved { run, agent } => {
-                holds.retain(|hold| (hold.run, hold.agent.as_ref()) != (Some(run), Some(&agent)));
+            Self::Saved { run, agent } => holds.retain(|hold| !hold.is_from(run, &agent)),
+            Self::Withdraw { run, agent } => {
+                holds.retain(|hold| hold.blocks || hold.reason != Reason::LostApply || !hold.is_from(run, &agent));
             }
+            Self::Supersede { hold, .. } => holds.retain(|existing| !existing.has_same_cause(&hold)),
             Self::Dismiss => holds.clear(),
         }
         *holds != old_holds
     }
 }
 
-fn place(holds: &mut Vec<Hold>, hold: Hold, now_ms: i64) {
-    if let Some(existing) = holds
-        .iter_mut()
-        .find(|existing| (existing.reason, existing.run, &existing.agent) == (hold.reason, hold.run, &hold.agent))
-    {
+fn place(holds: &mut Vec<Hold>, mut hold: Hold, now_ms: i64) {
+    if let Some(existing) = holds.iter_mut().find(|existing| existing.has_same_cause(&hold)) {
+        hold.resources.0.extend(&existing.resources.0);
         *existing = Hold { since_ms: existing.since_ms, ..hold };
         return;
     }
@@ -239,6 +281,26 @@ mod tests {
         let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
         HoldChange::Saved { run: RunId::from_bytes([3; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
         assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(4)]);
+    }
+
+    #[test]
+    fn a_withdrawal_removes_only_the_warning_of_that_run_and_agent() {
+        let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
+        let kept = [lost(1, "a2"), lost(2, "a1"), Hold { blocks: true, ..lost(1, "a1") }, unsaved(1)];
+        let mut holds = [&kept[..], &[lost(1, "a1")]].concat();
+        HoldChange::Withdraw { run: RunId::from_bytes([1; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
+        assert_eq!(holds, kept);
+    }
+
+    #[test]
+    fn resources_are_stored_and_outlast_a_repeated_warning_but_are_not_sent_to_other_agents() {
+        use crate::resource_changes::{Action, ResourceChange};
+        let plain = Hold::lost_apply("web", RunId::from_bytes([1; 16]), &"a1");
+        let resources = Unencoded(ResourcesToCheck::new(vec![ResourceChange::new(Action::Create, "a.b")], 0));
+        let mut holds = vec![Hold { resources, ..plain.clone() }];
+        assert!(!HoldChange::Place(plain.clone()).apply(&mut holds, 0));
+        assert_eq!(serde_json::from_value::<Hold>(serde_json::to_value(&holds[0]).unwrap()).unwrap(), holds[0]);
+        assert_eq!(quorate_proto::codec::encode(&holds[0]).unwrap(), quorate_proto::codec::encode(&plain).unwrap());
     }
 
     #[test]

@@ -14,6 +14,8 @@ use crate::extensible::is_default;
 pub const LISTED_MAX: usize = 50;
 /// The maximum number of resources that are tracked by address while a run is active, to recognize them in a retry.
 const TRACKED_MAX: usize = 5000;
+/// The maximum total size of the addresses in [`ResourcesToCheck`], in bytes. Every apply stores such a list.
+const CHECKED_BYTES_MAX: usize = 8 << 10;
 
 /// What happens to a resource. Variants are in display order, with destructive actions first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
@@ -229,9 +231,57 @@ impl ResourceChanges {
     }
 }
 
+/// The resources that a lost apply may have changed. Creations come first, because no later plan shows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourcesToCheck {
+    /// The first changes.
+    pub changes: Vec<ResourceChange>,
+    /// The number of changes omitted from `changes`.
+    pub omitted: u64,
+}
+
+impl ResourcesToCheck {
+    /// Lists as many of these changes as fit. `omitted` others are unknown already.
+    pub fn new(mut changes: Vec<ResourceChange>, omitted: u64) -> Self {
+        changes.retain(|change| !change.action.is_state_only());
+        changes.stable_sort_by_key(|it| (!matches!(it.action, Action::Create | Action::Replace), it.address.clone()));
+        changes.dedup_by(|a, b| a.address == b.address);
+        let (total, mut size) = (changes.len(), 0);
+        changes.retain(|change| {
+            size += change.address.len();
+            size <= CHECKED_BYTES_MAX
+        });
+        Self { omitted: omitted.saturating_add((total - changes.len()) as u64), changes }
+    }
+
+    /// Adds the resources of another list.
+    pub fn extend(&mut self, other: &Self) {
+        *self = Self::new([self.changes.as_slice(), &other.changes].concat(), self.omitted.max(other.omitted));
+    }
+
+    /// Leaves only the number of resources.
+    pub fn remove_addresses(&mut self) {
+        self.omitted = self.omitted.saturating_add(std::mem::take(&mut self.changes).len() as u64);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_resources_to_check_are_bounded_and_begin_with_creations() {
+        let mut changes: Vec<_> =
+            (0..2000).map(|n| ResourceChange::new(Action::Delete, &format!("a.b[{n}]"))).collect();
+        changes.extend([Action::Replace, Action::Import].map(|action| ResourceChange::new(action, "y.y")));
+        let mut list = ResourcesToCheck::new(changes, 0);
+        assert!(list.omitted > 0 && list.changes.len() as u64 + list.omitted == 2001, "{}", list.omitted);
+        list.extend(&list.clone());
+        list.extend(&ResourcesToCheck::new(vec![ResourceChange::new(Action::Create, "z.z")], 0));
+        assert_eq!([&list.changes[0].address, &list.changes[1].address], ["y.y", "z.z"]);
+        assert_eq!(list.changes.len() as u64 + list.omitted, 2002);
+    }
 
     #[test]
     fn merged_attempts_are_all_counted_and_deletions_are_listed_first() {

@@ -43,7 +43,7 @@ pub enum Rule {
     StaleRunIsKilled,
     /// A task runs again if a run that was presumed dead outlived the start of a later apply (X3).
     StaleRunIsRepaired,
-    /// The hold for an unsaved state becomes a `lost-apply` warning once a later apply succeeds (X4).
+    /// The hold for an unsaved state becomes a `lost-apply` warning once a later apply succeeds or stores its state (X4).
     LaterApplyEndsHold,
     /// A run receives the location where the previous run stored the Terraform state (W1).
     StateLocation,

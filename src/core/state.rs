@@ -33,6 +33,7 @@ mod service;
 mod token;
 
 pub use self::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, StateResponse};
+pub(crate) use self::content::with_version;
 pub use self::content::{ContentError, ContentKind, StateMetadata, md5 as content_md5};
 pub use self::credentials::{Credential, StateAccess, StateAuthError, StateCredentials};
 pub use self::decide::{StateDecision, decide, is_task_name, required_content_key};

@@ -7,7 +7,7 @@
 //!
 //! Each agent has its own backend configuration, so every run records its [`Location`] before planning. [`search`]
 //! decides what a run with another one does. [`usage`] tracks which processes may have locked the state, and which task
-//! owns its address.
+//! owns its address. [`unsaved`] decides whether a state that an apply could not save is pushed.
 //!
 //! `coordinator::workspaces` persists the record, and `run::runner::state::migration` reads and copies states.
 
@@ -15,6 +15,7 @@ pub mod actions;
 pub mod search;
 #[cfg(test)]
 mod tests;
+pub mod unsaved;
 pub mod usage;
 
 use std::collections::BTreeMap;
@@ -25,8 +26,8 @@ use serde::{Deserialize, Serialize};
 use self::actions::PendingActions;
 use self::usage::StateUsage;
 use crate::extensible::{UnknownFields, is_default};
-use crate::state::StateVersion;
 use crate::state::file::StateOutline;
+use crate::state::{StateFile, StateVersion};
 
 /// Maximum number of addresses, and of imported states, retained per record.
 const RETAINED_MAX: usize = 16;
@@ -118,6 +119,15 @@ pub fn adoption_advice(task: &str) -> String {
     )
 }
 
+/// What a run saw when it recorded a version of a state in a backend.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct VersionDetails {
+    serial: u64,
+    has_resources: bool,
+    /// Whether the run was an operator's Terraform command.
+    is_by_operator: bool,
+}
+
 /// The cluster's record of the Terraform state for a task name. Like the state, it outlives the task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workspace {
@@ -133,6 +143,9 @@ pub struct Workspace {
     /// A version previously seen in the backend. The current state is this version or a successor.
     #[serde(default, skip_serializing_if = "is_default")]
     version: Option<StateVersion>,
+    /// What is known about `version`. Older agents leave it unchanged when they record another one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    details: Option<VersionDetails>,
     /// The version number that the last successful apply left, if the cluster stores the state.
     #[serde(default, skip_serializing_if = "is_default")]
     pub applied_version: Option<u64>,
@@ -295,6 +308,26 @@ impl Workspace {
         if self.version.replace(version) != self.version {
             self.addresses.retain(|address| *address == access.address);
         }
+    }
+
+    /// Records the state that a run read back through `access`, as [`Self::record_written`] does.
+    pub fn record_contents(&mut self, access: &BackendAccess, state: &StateFile<'_>, is_by_operator: bool) {
+        let Some(version) = state.version() else { return };
+        if self.version.as_ref() != Some(&version) || self.details().is_none() {
+            let has_resources = state.has_managed_resources();
+            self.details = Some(VersionDetails { serial: version.serial, has_resources, is_by_operator });
+        }
+        self.record_written(access, version);
+    }
+
+    fn details(&self) -> Option<&VersionDetails> {
+        self.details.as_ref().filter(|details| self.version.as_ref().is_some_and(|it| it.serial == details.serial))
+    }
+
+    /// Whether the state at `access` had resources when it was last recorded. If that is unknown, it had.
+    pub fn has_resources_at(&self, access: &BackendAccess) -> bool {
+        let has_resources = self.details().is_none_or(|details| details.has_resources);
+        self.is_located_at(access) && self.version.is_some() && !self.is_destroyed && has_resources
     }
 
     /// Records that a run is about to copy the state. Whether or not it succeeds, one of the two places keeps a copy.

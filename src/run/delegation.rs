@@ -10,6 +10,7 @@ mod exit_reports;
 mod leases;
 mod start;
 mod transport;
+pub(crate) mod unsaved_states;
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use quorate_base::runtime;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::codec;
+use quorate_terraform::directory::task_dir;
 use tokio::sync::mpsc;
 
 pub use self::executor::Executor;
@@ -35,7 +37,8 @@ pub fn start(
 ) {
     let executor = executor.clone();
     let processes = &executor.runner.processes;
-    runtime::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));
+    let states = executor.runner.state.service.clone();
+    runtime::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone(), states));
     if delegates_runs {
         runtime::spawn(executor.clone().run());
     }
@@ -49,6 +52,15 @@ pub fn start(
                         let view = executor.leases.transport.views.borrow().clone();
                         let response = runtime::spawn_blocking(move || module_reader.respond(&call, &view)).await;
                         response.unwrap_or_else(|error| Reply::Rejected(error.to_string()))
+                    }
+                    Ok(
+                        ref call @ (Call::ReadUnsavedState { ref task, .. }
+                        | Call::SetAsideUnsavedState { ref task, .. }),
+                    ) => {
+                        let specs = module_reader.registry().map(|it| [it.local_spec(task), it.task(task)]);
+                        let dirs = specs.into_iter().flatten().flatten().map(|spec| spec.working_dir);
+                        let dirs = dirs.chain(task_dir(&executor.working_dir, task)).collect();
+                        unsaved_states::respond(call.clone(), dirs).await
                     }
                     Ok(call @ (Call::ReportFiles { .. } | Call::Detached { .. })) => {
                         executor.leases.transport.call_local(call).await

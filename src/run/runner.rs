@@ -153,11 +153,9 @@ impl Runner {
         prepare::write_disabled_tasks(tasks, &self.terraform, &self.environment, &self.state).await;
     }
 
-    /// Uploads unsaved Terraform states left on disk. See [`state::unsaved::upload_orphaned`].
+    /// Reports unsaved Terraform states left on disk. See [`state::unsaved::report_orphaned`].
     pub async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
-        if self.state.is_cluster_stored && self.terraform.settings.backend.is_none() {
-            state::unsaved::upload_orphaned(tasks, working_dir, &self.state.service, &self.me).await;
-        }
+        state::unsaved::report_orphaned(self, tasks, working_dir).await;
     }
 
     /// Records a finished run in metrics, traces and logs, after its journal write has succeeded or failed.

@@ -24,7 +24,7 @@ use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
 use quorate_core::hold::HoldChange;
 use quorate_core::records::{RUN, Values, applied};
-use quorate_core::state::holds::{HoldCause, HoldChanges, Replacement};
+use quorate_core::state::holds::{HoldCause, Replacement};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
     ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
@@ -254,17 +254,15 @@ impl<R: Registers> StateHandler<R> {
         let old_index = decode_index(&task, self.read(&task, &index_key(&task)).await?.as_deref())?;
         let StateDecision { mut response, mut writes } =
             self.compute_decision(call, old_index.clone(), leadership).await?;
-        let mut holds = HoldChanges::default();
-        if response == StateResponse::Done {
-            let index = writes.iter().find(|entry| entry.key == index_key(&task));
-            let new_index =
-                index.map_or_else(|| Ok(old_index.clone()), |entry| decode_index(&task, entry.value.as_deref()))?;
-            let limit = if self.registers.require_multipart().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
-            holds = cause.changes(&task, &old_index, &new_index, limit as u64);
-            // Do this before the write, so that a leader failure in between only costs an extra plan.
-            if let Some(replacement) = cause.replacement(&old_index, &new_index) {
-                self.registers.announce_replacement(&task, replacement).await.map_err(change_error_response)?;
-            }
+        let index = writes.iter().find(|entry| entry.key == index_key(&task));
+        let new_index =
+            index.map_or_else(|| Ok(old_index.clone()), |entry| decode_index(&task, entry.value.as_deref()))?;
+        let limit = if self.registers.require_multipart().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
+        let holds =
+            cause.changes_for(&response, &task, (&old_index, &new_index), limit as u64, leadership.restore_epoch);
+        // Do this before the write, so that a leader failure in between only costs an extra plan.
+        if let Some(replacement) = cause.replacement(&old_index, &new_index) {
+            self.registers.announce_replacement(&task, replacement).await.map_err(change_error_response)?;
         }
         if !holds.placed.is_empty() || cause == HoldCause::RunExited && response == StateResponse::Done {
             let hold_reason = self.change_holds(&task, holds.placed).await?;

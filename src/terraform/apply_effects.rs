@@ -1,8 +1,9 @@
-//! Follows an apply's output to find what its state does not record: lost resources and incomplete actions.
+//! Follows an apply's output to find what its state may not record: its plan, lost resources and incomplete actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::plan::actions::Invocation;
+use quorate_core::resource_changes::{Action, ResourceChange};
 use serde::Deserialize;
 
 /// The errors after which Terraform has no object to save, although the provider may have created one.
@@ -18,9 +19,39 @@ const INCONSISTENT_RESULT: &str = "Provider produced inconsistent result after a
 /// How Terraform before 0.15 reports a provider crash.
 const CONNECTION_LOST: &str = "rpc error: code = Unavailable";
 
+/// Terraform's error when it cannot save the state to the backend.
+pub const PERSIST_ERROR: &str = "Failed to persist state to backend";
+/// The error that precedes [`PERSIST_ERROR`], also if Terraform cannot write the state to a file either.
+const SAVE_ERROR: &str = "Failed to save state";
+
+/// How far an apply has come, according to its events.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// It has printed no event.
+    #[default]
+    Unknown,
+    Planning,
+    Planned,
+    Changing,
+    /// It has printed its summary, which follows the last write of the state.
+    Saved,
+}
+
+/// How an apply process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApplyEnd {
+    /// It exited with this code, if that is known.
+    Exited(Option<i32>),
+    /// It had no chance to clean up, or may still be running.
+    Killed,
+}
+
 /// What one apply process has reported so far.
 #[derive(Debug, Default)]
 pub struct ApplyEffects {
+    phase: Phase,
+    planned: Vec<ResourceChange>,
+    has_save_error: bool,
     /// The resources that Terraform began to change.
     started: BTreeSet<String>,
     /// The resources whose creation started but did not complete.
@@ -46,7 +77,15 @@ impl ApplyEffects {
     /// Processes a line of `apply -json` output.
     pub fn handle_event(&mut self, line: &[u8]) {
         let Ok(event) = serde_json::from_slice(line) else { return };
+        self.phase = self.phase.max(match &event {
+            Event::ApplyStart { hook } if hook.action != "read" => Phase::Changing,
+            Event::ActionStart => Phase::Changing,
+            Event::ChangeSummary { changes } if changes.operation == "plan" => Phase::Planned,
+            Event::ChangeSummary { .. } => Phase::Saved,
+            _ => Phase::Planning,
+        });
         match event {
+            Event::PlannedChange { change } => self.planned.extend(change.to_change()),
             Event::ApplyStart { hook } => {
                 if hook.creates() {
                     self.creating.insert(hook.resource.addr.clone());
@@ -63,12 +102,14 @@ impl ApplyEffects {
             Event::Diagnostic { diagnostic } if diagnostic.leaves_no_result() => {
                 self.without_result.insert(diagnostic.address);
             }
-            Event::ApplyComplete { .. } | Event::Diagnostic { .. } => {}
+            Event::Diagnostic { diagnostic } => self.has_save_error |= is_save_error(&diagnostic.summary),
+            Event::ApplyComplete { .. } | Event::ChangeSummary { .. } | Event::ActionStart | Event::Other => {}
         }
     }
 
     /// Processes a line from Terraform before 1.0, which prints no events.
     pub fn handle_text(&mut self, line: &str) {
+        self.has_save_error |= is_save_error(line);
         if let Some(resource) = line.strip_suffix(": Creating...") {
             self.creating.insert(resource.to_owned());
         } else if let Some((resource, _)) = line.split_once(": Creation complete") {
@@ -83,6 +124,40 @@ impl ApplyEffects {
     /// Records that part of the output is missing.
     pub fn handle_gap(&mut self) {
         self.has_gaps = true;
+    }
+
+    /// Returns the planned changes, once they are complete: at the plan's summary or the first change.
+    pub fn plan(&self) -> Option<&[ResourceChange]> {
+        (self.phase >= Phase::Planned).then_some(&self.planned)
+    }
+
+    /// Returns the addresses of the resources that the apply planned or began to change.
+    pub fn addresses(&self) -> BTreeSet<String> {
+        let mut addresses = self.started.clone();
+        addresses.extend(self.planned.iter().map(|change| change.address.clone()));
+        addresses
+    }
+
+    /// Whether the output proves that no change began.
+    pub fn has_changed_nothing(&self) -> bool {
+        matches!(self.phase, Phase::Planning | Phase::Planned) && !self.has_gaps
+    }
+
+    /// Whether Terraform reported that the backend does not have its state.
+    pub fn has_failed_to_save(&self) -> bool {
+        self.has_save_error
+    }
+
+    /// Whether the apply may have made a change that the backend's state does not have.
+    pub fn may_have_lost_changes(&self, end: ApplyEnd) -> bool {
+        let is_unsaved = match end {
+            _ if self.phase == Phase::Saved || self.has_changed_nothing() => false,
+            ApplyEnd::Killed => true,
+            // A Go program that cannot continue exits with 2, and a shell reports SIGINT as 130.
+            ApplyEnd::Exited(Some(code @ 2..)) if code != 130 && self.phase == Phase::Changing => true,
+            ApplyEnd::Exited(_) => self.has_save_error,
+        };
+        is_unsaved || !self.lost_resources().is_empty()
     }
 
     /// Returns the resources that may exist although Terraform did not save them.
@@ -127,10 +202,36 @@ impl ApplyEffects {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum Event {
-    ApplyStart { hook: ResourceHook },
-    ApplyComplete { hook: ResourceHook },
-    ActionComplete { hook: ActionHook },
-    Diagnostic { diagnostic: Diagnostic },
+    ApplyStart {
+        hook: ResourceHook,
+    },
+    ApplyComplete {
+        hook: ResourceHook,
+    },
+    ActionComplete {
+        hook: ActionHook,
+    },
+    Diagnostic {
+        diagnostic: Diagnostic,
+    },
+    PlannedChange {
+        change: ResourceHook,
+    },
+    ChangeSummary {
+        changes: Summary,
+    },
+    ActionStart,
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Deserialize)]
+struct Summary {
+    operation: String,
+}
+
+fn is_save_error(text: &str) -> bool {
+    text.contains(PERSIST_ERROR) || text.contains(SAVE_ERROR)
 }
 
 #[derive(Deserialize)]
@@ -141,6 +242,12 @@ struct ResourceHook {
 }
 
 impl ResourceHook {
+    fn to_change(&self) -> Option<ResourceChange> {
+        let actions = [Action::Create, Action::Replace, Action::Update, Action::Delete];
+        let action = actions.into_iter().find(|action| action.as_str() == self.action)?;
+        Some(ResourceChange::new(action, &self.resource.addr))
+    }
+
     fn creates(&self) -> bool {
         matches!(self.action.as_str(), "create" | "replace")
     }
@@ -213,6 +320,37 @@ mod tests {
                 assert_eq!(effects.lost_resources(), is_lost.then_some("a.b").as_slice(), "{action} {diagnostic}");
             }
         }
+    }
+
+    #[test]
+    fn only_an_apply_between_its_first_change_and_its_summary_loses_anything() {
+        let summary = |operation| json!({"type": "change_summary", "changes": {"operation": operation}});
+        let events = [
+            json!({"type": "version"}),
+            change("apply_start", "data.a.b", "read"),
+            json!({"type": "planned_change", "change": {"resource": {"addr": "a.b"}, "action": "replace"}}),
+            summary("plan"),
+            change("apply_start", "a.b", "delete"),
+            summary("apply"),
+        ];
+        let after = |count: usize| effects(&events[..count]);
+        let losses = |end| [0, 1, 2, 3, 4, 5, 6].map(|count| u8::from(after(count).may_have_lost_changes(end)));
+        assert_eq!(losses(ApplyEnd::Killed), [1, 0, 0, 0, 0, 1, 0]);
+        assert_eq!(losses(ApplyEnd::Exited(Some(2))), [0, 0, 0, 0, 0, 1, 0]);
+        assert_eq!(losses(ApplyEnd::Exited(Some(1))), [0; 7]);
+        assert_eq!(
+            (after(3).plan(), after(4).plan()),
+            (None, Some(&[ResourceChange::new(Action::Replace, "a.b")][..]))
+        );
+
+        let (mut unsaved, mut incomplete) = (after(5), after(4));
+        unsaved
+            .handle_event(json!({"type": "diagnostic", "diagnostic": {"summary": SAVE_ERROR}}).to_string().as_bytes());
+        incomplete.handle_gap();
+        assert!(
+            unsaved.may_have_lost_changes(ApplyEnd::Exited(Some(1)))
+                && incomplete.may_have_lost_changes(ApplyEnd::Killed)
+        );
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub const ERRORED_STATE_FILE: &str = "errored.tfstate";
 const LAST_RUN_FILE: &str = ".last-run";
 
 /// The maximum size of an [`ERRORED_STATE_FILE`] file to collect. A larger file is left in place.
-const ERRORED_STATE_MAX: u64 = 1 << 30;
+pub(super) const ERRORED_STATE_MAX: u64 = 1 << 30;
 
 /// Returns the empty `backend "http" {}` block.
 pub fn backend() -> Backend {
@@ -115,15 +115,7 @@ pub fn collect_errored(dir: &Path, run: &str, note: &str, is_complete: impl Fn(&
     if !is_complete(&content) {
         return Err(io::Error::other(format!("{} is not a complete state", dir.join(ERRORED_STATE_FILE).display())));
     }
-    // Each attempt of a run can leave its own state file.
-    let names = directory.names()?.collect::<io::Result<BTreeSet<_>>>()?;
-    let mut name = format!("errored-{run}");
-    for attempt in 2.. {
-        if !names.contains(OsStr::new(&format!("{name}.tfstate"))) {
-            break;
-        }
-        name = format!("errored-{run}-{attempt}");
-    }
+    let name = unused_name(&directory, run)?;
     // An empty file fits on a full disk. Without the note, the state only loses conflicts that it might have won.
     let marker = format!("{name}{UNREPORTED_SUFFIX}");
     if directory.replace_durably(&marker, note.as_bytes()).is_err() {
@@ -132,6 +124,19 @@ pub fn collect_errored(dir: &Path, run: &str, note: &str, is_complete: impl Fn(&
     let file = format!("{name}.tfstate");
     directory.rename(ERRORED_STATE_FILE, &file)?;
     durable::flush_file(&directory, &file).map(|()| true)
+}
+
+/// Returns a name without its extension for a run's state file. Each attempt of a run can leave one.
+pub(super) fn unused_name(directory: &Directory, run: &str) -> io::Result<String> {
+    let names = directory.names()?.collect::<io::Result<BTreeSet<_>>>()?;
+    let mut name = format!("errored-{run}");
+    for attempt in 2.. {
+        if !names.contains(OsStr::new(&format!("{name}.tfstate"))) {
+            break;
+        }
+        name = format!("errored-{run}-{attempt}");
+    }
+    Ok(name)
 }
 
 /// Returns the states that were collected but not yet reported. Blocks on disk I/O.

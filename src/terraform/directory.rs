@@ -7,7 +7,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -135,6 +135,13 @@ impl Directory {
     /// Reads a regular file of at most `bytes_max` bytes. Does not follow symlinks.
     pub fn read(&self, name: impl AsRef<Path>, bytes_max: u64) -> io::Result<Vec<u8>> {
         read_regular_at(&self.handle, name.as_ref(), OFlags::NOFOLLOW, bytes_max)
+    }
+
+    /// Reads up to `length` bytes of a regular file, from `offset`. Does not follow symlinks.
+    pub(super) fn read_range(&self, name: &str, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+        let (mut file, mut content) = (open_at(&self.handle, Path::new(name), OFlags::NOFOLLOW)?.0, Vec::new());
+        file.seek(SeekFrom::Start(offset))?;
+        file.take(length).read_to_end(&mut content).map(|_| content)
     }
 
     /// Reads a file that an operator may have replaced with a symlink. Follows the symlink only if no other user can

@@ -52,6 +52,7 @@ pub mod steps;
 pub mod template;
 pub mod trace_log;
 pub mod unlisted_providers;
+pub mod unsaved_file;
 pub mod version;
 pub mod workspace;
 

@@ -8,7 +8,7 @@ use crate::bodies::{AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, Prob
 
 /// Obstacles that result from, or wait for, an operator's decision. These are not faults.
 const OPERATOR_DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
-/// The maximum number of resources listed for drift. `task show` lists more.
+/// The maximum number of resources listed for drift or a hold. `task show` lists more.
 const RESOURCES_MAX: usize = 5;
 
 pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
@@ -71,7 +71,9 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
     let is_decision = obstacle.chosen || obstacle.name.is_any(&OPERATOR_DECISIONS);
+    let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
     ProblemBody {
+        resources: hold.into_iter().flat_map(|hold| &hold.resources).take(RESOURCES_MAX).cloned().collect(),
         severity: if is_decision { Severity::Warning } else { Severity::Critical }.into(),
         command: obstacle.command.clone(),
         obstacle: Some(obstacle.clone()),
@@ -116,6 +118,7 @@ fn hold(task: &ClusterTaskBody, hold: &HoldBody) -> ProblemBody {
         severity: severity.into(),
         since: Some(hold.since.clone()),
         run: hold.run.clone(),
+        resources: hold.resources.iter().take(RESOURCES_MAX).cloned().collect(),
         ..ProblemBody::warning(kind, Subject::task(&task.name), &hold.text).with_command(&hold.command)
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ResourceChangeBody;
+
 /// A hold that blocks a task's applies, or a warning for an operator to review.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Hold"))]
@@ -23,4 +25,10 @@ pub struct HoldBody {
     /// The agent of that run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
+    /// The resources that the run may have changed, creations first. Only for callers with the operate role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resources: Vec<ResourceChangeBody>,
+    /// How many are not in `resources`.
+    #[serde(default, skip_serializing_if = "quorate_core::extensible::is_default")]
+    pub more_resources: u64,
 }

@@ -166,6 +166,7 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
         }
         event.resources = event.resources.as_deref().map(without_addresses);
     }
+    task.holds.iter_mut().for_each(|hold| hold.resources.0.remove_addresses());
     if let Some(error) = task.drift.as_mut().and_then(|drift| drift.error.as_mut()) {
         REDACTED_OUTPUT.clone_into(error);
     }

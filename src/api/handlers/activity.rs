@@ -175,6 +175,8 @@ fn hold_body(hold: &Hold) -> HoldBody {
         since: rfc3339(DateTime::from_timestamp_millis(hold.since_ms).unwrap_or_default()),
         run: hold.run.map(|run| run.to_string()),
         agent: hold.agent.clone(),
+        resources: hold.resources.0.changes.iter().map(Into::into).collect(),
+        more_resources: hold.resources.0.omitted,
     }
 }
 

@@ -163,6 +163,11 @@ fn paragraph(
     if let Some(note) = task.and_then(summary::blocked_note) {
         lines.extend(wrap_text(note, usize::MAX));
     }
+    if problem.kind != AttentionKind::Drift && !problem.resources.is_empty() {
+        let addresses: Vec<&str> = problem.resources.iter().map(|it| it.address.as_str()).collect();
+        let text = format!("Check first: {}. `quorate task show {name}` has the list", addresses.join(", "));
+        lines.extend(wrap_text(text, usize::MAX));
+    }
     if let Some(error) = &problem.error {
         lines.extend(wrap_text(format!("Last error: {error}"), usize::MAX));
     }

@@ -1,10 +1,20 @@
 //! Lists of changed resources as text.
 
-use quorate_api::bodies::ResourceChangeBody;
+use quorate_api::bodies::{HoldBody, ResourceChangeBody};
 use quorate_core::resource_changes::Action;
 
 use super::super::color::{Style, clean};
 use super::super::view::View;
+
+/// Renders the resources that a hold or warning lists, if any.
+pub(super) fn render_hold(hold: &HoldBody, view: View) -> String {
+    match &hold.run {
+        Some(run) if !hold.resources.is_empty() => {
+            format!("\nRun {} may have changed:\n{}", clean(run), render(&hold.resources, hold.more_resources, 0, view))
+        }
+        _ => String::new(),
+    }
+}
 
 /// Renders one indented line per resource, plus a count of those that are not listed.
 pub(super) fn render(resources: &[ResourceChangeBody], omitted: u64, indent: usize, view: View) -> String {

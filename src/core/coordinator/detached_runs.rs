@@ -13,7 +13,7 @@ use super::{CallId, Output, applied};
 use crate::cluster::{Feature, RunSuccess};
 use crate::delegation::calls::Reply;
 use crate::delegation::exits::DetachedRun;
-use crate::hold::{Hold, HoldChange, Reason};
+use crate::hold::HoldChange;
 use crate::journal::JournalEntry;
 use crate::rules::Rule;
 use crate::task::stale_runs::AssumedExitedRun;
@@ -116,10 +116,8 @@ fn store(task: &TaskName, state: &mut State) {
 
 /// After a successful apply, converts the unsaved-state holds that were reported during it into lost-apply warnings.
 pub(super) fn handle_success(task: &TaskName, state: &mut State) {
-    let unsaved_holds = state.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
-    let warnings: Option<Vec<Hold>> = unsaved_holds.map(|hold| state.as_lost_apply(task, hold)).collect();
-    let Some(warnings) = warnings.filter(|warnings| !warnings.is_empty()) else { return };
-    for change in warnings.into_iter().map(HoldChange::Place).chain([HoldChange::Release(Reason::UnsavedState)]) {
-        state.change_holds(task, &change);
+    let holds = state.tasks.view().task_holds(task).iter();
+    for hold in holds.filter(|hold| state.as_lost_apply(task, hold).is_some()).cloned().collect::<Vec<_>>() {
+        state.change_holds(task, &HoldChange::Supersede { hold, writers: Vec::new() });
     }
 }

@@ -13,6 +13,7 @@ use quorate_proto::MemberId;
 
 use super::pending_requests::Callers;
 use crate::definition::Fingerprint;
+use crate::hold::{Hold, Reason};
 use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::PersistedHistory;
@@ -42,6 +43,26 @@ pub(super) struct LeaderState {
     /// The revisions awaiting confirmation, oldest first.
     pub(super) planned_revisions: VecDeque<PlannedRevision>,
     pub(super) pause: PauseState,
+    /// The tasks that have, or just had, an unsaved-state hold.
+    pub(super) pushes: BTreeMap<TaskName, PushSchedule>,
+}
+
+/// When the leader next tries to push a task's unsaved state to its backend.
+#[derive(Debug, Default)]
+pub(super) struct PushSchedule {
+    pub(super) due_at: Duration,
+    /// How many attempts have settled nothing.
+    pub(super) attempts: usize,
+    pub(super) active: Option<ActivePush>,
+}
+
+/// A run that pushes an unsaved state.
+#[derive(Debug)]
+pub(super) struct ActivePush {
+    pub(super) run: RunId,
+    /// The hold that the run is for.
+    pub(super) hold: Hold,
+    pub(super) is_cancelled: bool,
 }
 
 /// The leader's per-task state, other than revisions and scheduling.
@@ -222,6 +243,13 @@ impl LeaderState {
 
     pub(super) fn remove(&mut self, task: &str) -> LeaderTaskState {
         self.tasks.remove(task).unwrap_or_default()
+    }
+
+    /// Schedules a push if one of a task's holds is for an unsaved state. The delay lets the failed run finish.
+    pub(super) fn schedule_push(&mut self, task: &TaskName, holds: &[Hold], now: Duration) {
+        if holds.iter().any(|hold| hold.reason == Reason::UnsavedState) {
+            self.pushes.entry(task.clone()).or_default().due_at = now + Duration::from_secs(1);
+        }
     }
 
     /// Forgets a task's empty plan, because its Terraform state is about to change.

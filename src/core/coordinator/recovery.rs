@@ -187,7 +187,7 @@ impl Recovery {
         super::workspaces::recover(stored.workspaces, &mut holds, state);
         if restores_holds {
             for (task, holds) in holds {
-                state.tasks.obstacles().set_holds(&task, &holds, now);
+                state.set_holds(&task, &holds);
             }
         }
         // Must happen before the first task is written, because a cluster with a task is not considered new.

@@ -62,7 +62,8 @@ pub(super) fn begin_attempt(start: &StartAttempt, mut one_off: Option<&mut OneOf
     callers::respond_superseded(&start.tickets, revision.number, state);
     let deployment_role = deployments::deployment_role(start, &revision, one_off.as_deref(), state);
     record_revision_number(start.run, Some(revision.number), state);
-    let may_reject = start.kind != RunKind::Inspect || one_off.is_some_and(|it| it.plans_enabling());
+    let may_reject =
+        !matches!(start.kind, RunKind::Inspect | RunKind::PushState) || one_off.is_some_and(|it| it.plans_enabling());
     state.term.revisions.by_run.insert(
         start.run,
         RevisionInUse { revision, owner, attempt: start.attempt, kind: start.kind, deployment_role, may_reject },

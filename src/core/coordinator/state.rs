@@ -24,7 +24,7 @@ use crate::records::plans::PlanView;
 use crate::registry::{Adoption, LeaderInfo, LocalConfig, Reconciler, TaskRegistry};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::{Assigner, ObstacleKind, RunKind, TaskName, Tasks};
+use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
 
 /// The data that all coordinator components read and modify.
 #[derive(Debug)]
@@ -288,15 +288,25 @@ impl State {
     /// Updates and persists a task's holds. An operator's dismissal goes through `workspaces::dismiss_holds`.
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &HoldChange) {
         let mut change = change.clone();
+        if let HoldChange::Supersede { hold, writers } = &change {
+            match hold.superseded(task).filter(|_| self.are_applies(task, writers)) {
+                Some(warning) => self.change_holds(task, &HoldChange::Place(warning)),
+                None => change = HoldChange::Place(hold.clone()),
+            }
+        }
         if let HoldChange::Place(hold) = &mut change
             && let Some(warning) = self.as_lost_apply(task, hold)
         {
             *hold = warning;
         }
-        if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
+        if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, run: Some(_), .. }) = &mut change {
             // A task is not in the registry during the run that creates it.
             let spec = self.registry.task(task).or_else(|| self.tasks.view().spec(task).cloned());
             hold.blocks |= spec.is_some_and(|spec| spec.run.holds_lost_apply);
+            let open_apply = self.term.workspaces.get(task).and_then(|workspace| workspace.usage.open_apply.as_ref());
+            if let Some(apply) = open_apply.filter(|apply| hold.is_from(apply.run, &apply.agent)) {
+                hold.resources.0.extend(&apply.resources);
+            }
         }
         let mut holds = self.tasks.view().task_holds(task).to_vec();
         if matches!(change, HoldChange::Dismiss | HoldChange::Release(Reason::OutdatedFiles))
@@ -323,7 +333,13 @@ impl State {
             return None;
         }
         self.tasks.view().history(task)?.success_after(hold.run?)?;
-        Some(Hold::superseded_apply(task, hold.run?, hold.agent.as_ref()?))
+        hold.superseded(task)
+    }
+
+    /// Whether none of these runs was an operator's Terraform command, whose edit an unsaved state may contradict (X4).
+    fn are_applies(&self, task: &str, runs: &[RunId]) -> bool {
+        let mut commands = self.term.get(task).into_iter().flat_map(|it| it.terraform_runs.events());
+        self.settings.rules.is_enabled(Rule::LaterApplyEndsHold) && !commands.any(|event| runs.contains(&event.id))
     }
 
     /// Replaces a task's holds: persists them, publishes the changes, and blocks or unblocks the task.
@@ -332,7 +348,15 @@ impl State {
         if self.registry.has(task) {
             self.events.record_holds(task, self.tasks.view().task_holds(task), holds);
         }
+        self.set_holds(task, holds);
+    }
+
+    /// Blocks or unblocks a task according to its stored holds.
+    pub(super) fn set_holds(&mut self, task: &TaskName, holds: &[Hold]) {
         self.tasks.obstacles().set_holds(task, holds, self.time.moment());
+        if !self.settings.stores_terraform_state {
+            self.term.schedule_push(task, holds, self.time.now.mono);
+        }
     }
 
     // Checks.

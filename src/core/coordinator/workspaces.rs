@@ -240,7 +240,7 @@ pub(super) fn record_destroyed(task: &TaskName, state: &mut State) {
 }
 
 /// Whether the cluster stores state locations. In `alive` mode, two leaders could store conflicting ones.
-fn stores_state_locations(state: &State) -> bool {
+pub(super) fn stores_state_locations(state: &State) -> bool {
     let settings = &state.settings;
     let view = &state.view;
     settings.mode == Mode::Daemon

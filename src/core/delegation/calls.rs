@@ -177,6 +177,11 @@ pub enum Call {
     KilledListeners { from: ExecutorProcess, run: RunId, listeners: Vec<String> },
     /// From an executor: the resources in the state after a successful apply. Sent once, and may be lost.
     AppliedResources { from: ExecutorProcess, run: RunId, resources: Vec<ResourceId> },
+    /// From the leader to any agent: requests the state that this run could not save, from byte `offset`. The reply is
+    /// [`Reply::UnsavedState`], or `Rejected` without such a file.
+    ReadUnsavedState { task: TaskName, run: RunId, offset: u64 },
+    /// From the leader to any agent: this run's unsaved state must not be pushed anymore. Sent once, and may be lost.
+    SetAsideUnsavedState { task: TaskName, run: RunId },
 }
 
 /// The response to a `Call`.
@@ -214,4 +219,7 @@ pub enum Reply {
     /// To [`Call::Detached`]: the exits are stored. These runs must be killed, because their tasks no longer wait for
     /// them.
     Kill(Vec<RunId>),
+    /// To [`Call::ReadUnsavedState`]: the file's `workspace::unsaved::UnsavedOrigin` as JSON, and its next bytes. There are
+    /// none at the end of the file.
+    UnsavedState { origin: Vec<u8>, chunk: Vec<u8> },
 }

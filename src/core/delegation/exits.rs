@@ -69,6 +69,7 @@ struct TrackedAttempt {
     last_exit: Option<Now>,
     /// How many of the run's unsaved states and holds have not reached a leader.
     undelivered: usize,
+    has_lost_nothing: bool,
 }
 
 /// Tracks local attempts from their start until a leader knows that they finished.
@@ -87,6 +88,7 @@ impl ExitTracker {
             stage: ExitStage::Attached,
             last_exit: None,
             undelivered: 0,
+            has_lost_nothing: false,
         };
         self.runs.insert(run, tracked);
     }
@@ -94,6 +96,11 @@ impl ExitTracker {
     /// Records when one of the run's processes exited.
     pub fn record_exit(&mut self, run: RunId, exited_at: Now) {
         self.runs.entry(run).and_modify(|it| it.last_exit = Some(exited_at));
+    }
+
+    /// Records that the attempt changed nothing or saved its state, which a leader that stopped waiting cannot know.
+    pub fn record_nothing_lost(&mut self, run: RunId) {
+        self.runs.entry(run).and_modify(|it| it.has_lost_nothing = true);
     }
 
     /// Starts to report the runs that have lost their leader.
@@ -139,10 +146,12 @@ impl ExitTracker {
             .collect()
     }
 
-    /// Stops tracking the exits in a report that a leader acknowledged.
-    pub fn acknowledge(&mut self, report: &[DetachedRun]) {
+    /// Stops tracking the exits in a report that a leader acknowledged. Returns the runs whose lost-apply warning must be
+    /// withdrawn, now that no leader can place one anymore.
+    pub fn acknowledge(&mut self, report: &[DetachedRun]) -> Vec<(TaskName, RunId)> {
         let exited: BTreeSet<RunId> = report.iter().filter(|it| it.exit.is_some()).map(|it| it.run).collect_set();
-        self.runs.retain(|run, it| !(exited.contains(run) && matches!(it.stage, ExitStage::Ended(_))));
+        let ended = self.runs.extract_if(.., |run, it| exited.contains(run) && matches!(it.stage, ExitStage::Ended(_)));
+        ended.filter(|(_, it)| it.has_lost_nothing).map(|(run, it)| (it.task, run)).collect()
     }
 }
 
@@ -194,6 +203,20 @@ mod tests {
         assert_eq!(exited[0].exit.unwrap().time_since_exit, Some(Duration::from_secs(7)));
         exits.acknowledge(&exited);
         assert_eq!(exits.report(at(9)), []);
+    }
+
+    #[test]
+    fn a_warning_is_withdrawn_only_after_the_exit_of_an_attempt_that_lost_nothing() {
+        for has_lost_nothing in [true, false] {
+            let (mut exits, run) = running();
+            exits.detach(|_| true);
+            if has_lost_nothing {
+                exits.record_nothing_lost(run);
+            }
+            assert_eq!(exits.acknowledge(&exits.report(at(1))), []);
+            exits.end(run, 0, Receipt::Missing(None));
+            assert_eq!(exits.acknowledge(&exits.report(at(1))).len(), usize::from(has_lost_nothing));
+        }
     }
 
     #[test]

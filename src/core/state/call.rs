@@ -9,7 +9,7 @@ use super::list::StateSummary;
 use super::parts::PartSet;
 use super::token::Token;
 use crate::hold::Hold;
-use crate::ids::TaskName;
+use crate::ids::{RunId, TaskName};
 
 /// A task's latest run according to the run journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +151,9 @@ pub enum StateRequest {
     },
     /// An operator checks that no run is active, as [`Self::Remove`] requires. Read-only.
     CheckNoRun,
+    /// A run, or its agent, reports that the run changed nothing or saved its state. Releases its lock and withdraws its
+    /// lost-apply warning.
+    NothingLost(RunId),
 }
 
 impl StateCall {
@@ -197,6 +200,7 @@ impl fmt::Debug for StateRequest {
             Self::Restore { version } => write!(f, "Restore({version})"),
             Self::Remove { latest_version } => write!(f, "Remove({latest_version})"),
             Self::CheckNoRun => f.write_str("CheckNoRun"),
+            Self::NothingLost(run) => write!(f, "NothingLost({run})"),
             Self::Show => f.write_str("Show"),
             Self::List => f.write_str("List"),
             Self::ReportUnsaved(_) => f.write_str("ReportUnsaved"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use md5::{Digest, Md5};
 use serde_json::value::RawValue;
 
-use super::{CONTENT_MAX, StateFile};
+use super::{CONTENT_MAX, StateFile, StateVersion};
 
 /// Maximum lineage length. Terraform uses a UUID.
 const LINEAGE_MAX: usize = 128;
@@ -133,6 +133,16 @@ pub(super) fn with_lineage(bytes: &[u8], lineage: &str, serial: u64) -> Result<V
         text.extend([":", value, ","]);
     }
     Ok(format!("{{{text}\"lineage\":{lineage},\"serial\":{serial}}}").into_bytes())
+}
+
+/// Rewrites a readable state as the version that follows `previous`, or as a first version.
+pub(crate) fn with_version(bytes: &[u8], previous: Option<&StateVersion>) -> Option<Vec<u8>> {
+    let metadata = StateMetadata::parse_unbounded(bytes).ok().filter(|it| it.kind != ContentKind::Encrypted)?;
+    match previous {
+        Some(previous) => with_lineage(bytes, &previous.lineage, previous.serial.checked_add(1)?).ok(),
+        None if metadata.lineage.is_empty() => with_lineage(bytes, &derive_lineage(metadata.hash), 1).ok(),
+        None => with_lineage(bytes, &metadata.lineage, 1).ok(),
+    }
 }
 
 /// Derives a deterministic lineage from the hash of a state that has none.

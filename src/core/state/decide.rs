@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::LOCK_INFO_MAX;
 use super::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, StateResponse};
 use super::content::{ContentKind, StateMetadata, derive_lineage, with_lineage};
-use super::document::{Lock, StateIndex, UnsavedStateRecord, Version, content_key};
+use super::document::{Lock, StateIndex, UnsavedStateRecord, content_key};
 use super::file::StateFile;
 use super::list::{StateSummary, summary};
 use super::orphans::Orphans;
@@ -95,6 +95,12 @@ pub fn decide(
             context.recover_unsaved(&record, unsaved, content)
         }
         (StateCaller::Run { token, .. }, StateRequest::RunExited) => context.release_stale_lock(token),
+        (StateCaller::Run { token, agent }, StateRequest::NothingLost(_)) => context.release_lock_of(token.run, &agent),
+        // The lock may belong to the run's next attempt.
+        (StateCaller::Agent(_), StateRequest::NothingLost(run)) if context.is_active(run) => {
+            Ok(StateResponse::Done.into())
+        }
+        (StateCaller::Agent(agent), StateRequest::NothingLost(run)) => context.release_lock_of(run, &agent),
         (_, StateRequest::Show) => {
             let summary = StateSummary { last_applied: Unencoded(last_applied), ..summary(&task, &context.index) };
             Ok(StateResponse::Shown(Box::new(summary)).into())
@@ -360,6 +366,15 @@ impl RequestContext<'_> {
         if self.index.lock.take().is_some() { self.write_index() } else { Ok(StateResponse::Done.into()) }
     }
 
+    fn release_lock_of(mut self, run: RunId, agent: &MemberId) -> DecisionResult {
+        let lock = self.index.lock.take_if(|lock| lock.token.run == run && lock.agent == *agent);
+        if lock.is_some() { self.write_index() } else { Ok(StateResponse::Done.into()) }
+    }
+
+    fn is_active(&self, run: RunId) -> bool {
+        self.fence.is_some_and(|fence| !fence.finished && fence.token.run == run)
+    }
+
     /// Stores a state that a run failed to write. `current` is the content of the current version.
     fn recover_unsaved(
         mut self,
@@ -374,7 +389,7 @@ impl RequestContext<'_> {
         if let Some(lock) = &self.index.lock {
             if unsaved_record.belongs_to(lock.token, &lock.agent) {
                 self.index.lock = None;
-            } else if self.fence.is_some_and(|fence| !fence.finished && fence.token.run == lock.token.run) {
+            } else if self.is_active(lock.token.run) {
                 return Err(StateResponse::Locked { info: lock.info.clone() });
             }
         }
@@ -415,15 +430,8 @@ impl RequestContext<'_> {
             return Ok(());
         }
         self.check_lineage_and_serial(metadata)?;
-        let was_visible_to_run = |it: &Version| {
-            it.token.is_some_and(|writer| {
-                unsaved_record.belongs_to(writer, &it.agent) || writer.epoch < unsaved_record.token.epoch
-            })
-        };
-        let later_versions = self.index.versions.iter().rev().take_while(|version| !was_visible_to_run(version));
-        let later_writers: Vec<Option<RunId>> = later_versions.map(|version| Some(version.token?.run)).collect();
-        let run = Some(unsaved_record.token.run);
-        if later_writers.is_empty() || self.index.fence.map(|fence| fence.run) == run && !later_writers.contains(&run) {
+        let later_writers = self.index.later_writers(unsaved_record);
+        if later_writers.is_empty() {
             Ok(())
         } else if later_writers.contains(&None) {
             // The operator may have removed a resource from the state to keep runs from destroying it.

@@ -220,6 +220,21 @@ impl StateIndex {
         self.orphans.0.retain(|(state_hash, _)| *state_hash != hash);
     }
 
+    /// Returns the writer of each version that the run of an unsaved state may not have read, latest first. `None` is an
+    /// operator.
+    pub(super) fn later_writers(&self, unsaved_record: &UnsavedStateRecord) -> Vec<Option<RunId>> {
+        let was_visible_to_run = |it: &Version| {
+            it.token.is_some_and(|writer| {
+                unsaved_record.belongs_to(writer, &it.agent) || writer.epoch < unsaved_record.token.epoch
+            })
+        };
+        let later_versions = self.versions.iter().rev().take_while(|version| !was_visible_to_run(version));
+        let writers: Vec<Option<RunId>> = later_versions.map(|version| Some(version.token?.run)).collect();
+        let run = Some(unsaved_record.token.run);
+        let is_last_user = self.fence.map(|fence| fence.run) == run && !writers.contains(&run);
+        if is_last_user { Vec::new() } else { writers }
+    }
+
     /// Returns the resources that appear only in this unsaved state, if it was compared with the stored state.
     pub(super) fn orphans_of(&self, unsaved_record: &UnsavedStateRecord) -> Option<&Orphans> {
         self.orphans.0.iter().find(|(state_hash, _)| *state_hash == unsaved_record.hash).map(|(_, orphans)| orphans)

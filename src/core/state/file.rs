@@ -55,9 +55,16 @@ impl<'a> StateFile<'a> {
     }
 
     /// Whether Terraform wrote the state with no resources or outputs.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         let is_empty = |raw: Option<&RawValue>| raw.is_some_and(|raw| matches!(raw.get(), "[]" | "{}"));
         self.terraform_version.is_some() && is_empty(self.resources) && is_empty(self.outputs)
+    }
+
+    /// Whether both states are readable, and have the same resources and outputs.
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
+        let parse = |raw: Option<&RawValue>| raw.and_then(|raw| serde_json::from_str::<Value>(raw.get()).ok());
+        let resources = parse(self.resources);
+        resources.is_some() && resources == parse(other.resources) && parse(self.outputs) == parse(other.outputs)
     }
 
     /// Whether the state may contain resources that could be created twice.
@@ -114,7 +121,7 @@ impl<'a> StateFile<'a> {
     }
 
     /// Returns the address and ID of each managed resource instance.
-    pub(super) fn managed_instances(&self) -> Option<BTreeSet<(String, String)>> {
+    pub(crate) fn managed_instances(&self) -> Option<BTreeSet<(String, String)>> {
         let mut instances = BTreeSet::new();
         for resource in self.resources()?.iter().filter(|resource| resource.is_managed()) {
             for instance in &resource.instances {

@@ -3,11 +3,15 @@
 //! Terraform holds the lock from the start of an apply until it has stored the result. A lock that outlives its apply
 //! process therefore means that the apply's effects are unknown.
 
+use quorate_proto::Epoch;
 use serde_json::Value;
 
-use super::call::{StateCall, StateRequest};
+use super::Orphans;
+use super::call::{StateCall, StateCaller, StateRequest, StateResponse};
 use super::document::{Lock, StateIndex, UnsavedStateRecord};
+use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange, Reason};
+use crate::ids::RunId;
 
 /// The percentage of the size limit at which a state triggers a warning.
 const WARN_PERCENT: u64 = 80;
@@ -27,6 +31,8 @@ pub enum HoldCause {
     Discard,
     /// [`StateRequest::DismissUnsaved`]
     DismissUnsaved,
+    /// [`StateRequest::NothingLost`], with the agent that sent it.
+    NothingLost(RunId, String),
     /// Any other request.
     Other,
 }
@@ -61,6 +67,11 @@ impl HoldCause {
             StateRequest::Push { .. } => Self::Push,
             StateRequest::Restore { .. } | StateRequest::Remove { .. } => Self::Discard,
             StateRequest::DismissUnsaved => Self::DismissUnsaved,
+            StateRequest::NothingLost(run)
+                if let StateCaller::Run { agent, .. } | StateCaller::Agent(agent) = &call.caller =>
+            {
+                Self::NothingLost(*run, agent.to_string())
+            }
             _ => Self::Other,
         }
     }
@@ -76,9 +87,33 @@ impl HoldCause {
         }
     }
 
-    /// Returns the hold changes for a successful request that changed the index from `before` to `after`. `limit` is
-    /// the maximum state size.
-    pub fn changes(&self, task: &str, before: &StateIndex, after: &StateIndex, limit: u64) -> HoldChanges {
+    /// Returns the hold changes for a request that got `response` and changed the index from `before` to `after`. `limit`
+    /// is the maximum state size.
+    pub fn changes_for(
+        &self,
+        response: &StateResponse,
+        task: &str,
+        (before, after): (&StateIndex, &StateIndex),
+        limit: u64,
+        restore_epoch: Epoch,
+    ) -> HoldChanges {
+        let conflicting_record = match (self, response) {
+            // While a later run has the lock, the file has not been compared with what that run will write.
+            (Self::ReportUnsaved(record), StateResponse::Done) => {
+                Some(record).filter(|record| after.lock.is_none() || after.orphans_of(record).is_some())
+            }
+            (Self::UploadUnsaved(record), StateResponse::Conflict(_)) => Some(record),
+            _ => None,
+        };
+        match conflicting_record.and_then(|record| supersession(task, record, after, limit, restore_epoch)) {
+            Some(change) => HoldChanges { placed: vec![change], released: Vec::new() },
+            None if *response == StateResponse::Done => self.changes(task, before, after, limit),
+            None => HoldChanges::default(),
+        }
+    }
+
+    /// Returns the hold changes for a successful request.
+    pub(super) fn changes(&self, task: &str, before: &StateIndex, after: &StateIndex, limit: u64) -> HoldChanges {
         let is_stale_lock = matches!(self, Self::RunExited | Self::Push | Self::Discard) && after.lock.is_none();
         let lost_apply_lock = before.lock.as_ref().filter(|lock| is_stale_lock && is_apply_lock(lock));
         let mut new_hold = lost_apply_lock.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
@@ -103,6 +138,7 @@ impl HoldCause {
                 }
             }
             Self::DismissUnsaved => released.push(HoldChange::Dismiss),
+            Self::NothingLost(run, agent) => released.push(HoldChange::Withdraw { run: *run, agent: agent.clone() }),
             Self::RunExited | Self::Discard | Self::Other => {}
         }
         let size_near_limit = |index: &StateIndex| {
@@ -119,6 +155,25 @@ impl HoldCause {
         }
         HoldChanges { placed: new_hold.into_iter().chain(warning).map(HoldChange::Place).collect(), released }
     }
+}
+
+/// Returns the change for a reported unsaved state that conflicts only with the versions of later runs (X4).
+fn supersession(
+    task: &str,
+    record: &UnsavedStateRecord,
+    index: &StateIndex,
+    limit: u64,
+    restore_epoch: Epoch,
+) -> Option<HoldChange> {
+    let writers: Vec<RunId> = index.later_writers(record).into_iter().collect::<Option<_>>()?;
+    // Two first applies each start a lineage.
+    let is_related = index.version(None)?.lineage == record.lineage || writers.len() == index.versions.len();
+    let is_of_known_age = record.token.epoch != Epoch(0) && record.token.epoch >= restore_epoch;
+    let is_reported = index.unsaved_states.iter().any(|it| it.hash == record.hash);
+    (is_reported && is_related && is_of_known_age && !writers.is_empty() && record.size <= limit).then(|| {
+        let resources = Unencoded(index.orphans_of(record).map(Orphans::to_check).unwrap_or_default());
+        HoldChange::Supersede { hold: Hold { resources, ..unsaved_state_hold(task, record, limit) }, writers }
+    })
 }
 
 fn is_apply_lock(lock: &Lock) -> bool {

@@ -4,6 +4,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::StateFile;
+use crate::resource_changes::{Action, ResourceChange, ResourcesToCheck};
 
 /// Maximum total size of the listed addresses, in bytes. Kept small because every run writes the state index several
 /// times.
@@ -21,7 +22,7 @@ pub struct Orphans {
 
 impl Orphans {
     /// Compares two states by address and ID. Returns `None` if either state's resources are unknown.
-    pub(super) fn find(unsaved: &[u8], stored: &[u8]) -> Option<Self> {
+    pub(crate) fn find(unsaved: &[u8], stored: &[u8]) -> Option<Self> {
         let (unsaved, stored) =
             (StateFile::read(unsaved).managed_instances()?, StateFile::read(stored).managed_instances()?);
         let (mut orphans, mut size) = (Self::default(), 0);
@@ -31,5 +32,11 @@ impl Orphans {
             orphans.addresses.extend((size <= ADDRESS_BYTES_MAX).then(|| address.clone()));
         }
         Some(orphans)
+    }
+
+    /// Lists the resources as creations of the apply that could not save them.
+    pub(crate) fn to_check(&self) -> ResourcesToCheck {
+        let changes = self.addresses.iter().map(|address| ResourceChange::new(Action::Create, address)).collect();
+        ResourcesToCheck::new(changes, self.count.saturating_sub(self.addresses.len() as u64))
     }
 }

@@ -3,8 +3,11 @@
 //! A manual run is a one-off run on the leader, with the same journal entry, fencing and files as any other run. The
 //! caller waits for the result, and the run is never retried.
 
-use super::{RunKind, Trigger};
+use quorate_proto::MemberId;
+
+use super::{RunId, RunKind, Trigger};
 use crate::task::TaskName;
+use crate::workspace::unsaved::PushResult;
 
 /// The commands that an operator may run. Others would bypass `policy` and `approval`, or modify the task directory.
 const COMMANDS: [&str; 20] = [
@@ -88,6 +91,13 @@ pub enum ManualRun {
         /// Whether to delete the task afterward.
         deletes_task: bool,
     },
+    /// Push the state that an apply could not save. The leader itself requests this, in place of an operator.
+    PushUnsaved {
+        /// The run of that apply.
+        run: RunId,
+        /// The agent that has the file.
+        agent: MemberId,
+    },
 }
 
 impl ManualRun {
@@ -105,6 +115,7 @@ impl ManualRun {
             Self::Terraform(_) | Self::MoveState { .. } => RunKind::Terraform,
             Self::PlanDestroy => RunKind::Inspect,
             Self::Destroy { .. } => RunKind::Destroy,
+            Self::PushUnsaved { .. } => RunKind::PushState,
         }
     }
 
@@ -112,7 +123,7 @@ impl ManualRun {
     pub fn trigger(&self) -> Trigger {
         match self {
             Self::Terraform(_) | Self::MoveState { .. } => Trigger::Terraform,
-            Self::PlanDestroy => Trigger::Request,
+            Self::PlanDestroy | Self::PushUnsaved { .. } => Trigger::Request,
             Self::Destroy { .. } => Trigger::Destroy,
         }
     }
@@ -128,7 +139,7 @@ impl ManualRun {
         match self {
             Self::Terraform(command) => STATE_WRITING_COMMANDS.contains(&command.name),
             Self::PlanDestroy => false,
-            Self::Destroy { .. } | Self::MoveState { .. } => true,
+            Self::Destroy { .. } | Self::MoveState { .. } | Self::PushUnsaved { .. } => true,
         }
     }
 }
@@ -289,6 +300,8 @@ pub enum ManualResult {
     Plan(DestroyPlan),
     /// The Terraform state was moved.
     Moved,
+    /// The unsaved state was compared with the backend's.
+    Unsaved(PushResult),
     /// The plan failed or the policy rejected it, so nothing changed. The message may include process output.
     Rejected(String),
     /// The request conflicts with the Terraform state, so nothing changed.

@@ -19,6 +19,8 @@ pub enum RunKind {
     Terraform,
     /// Destroys the resources.
     Destroy,
+    /// Pushes a state that an apply could not save to its backend.
+    PushState,
 }
 
 impl RunKind {
@@ -31,6 +33,7 @@ impl RunKind {
         Self::Prepare,
         Self::Terraform,
         Self::Destroy,
+        Self::PushState,
     ];
 
     /// The kind of run that a trigger causes.
@@ -51,12 +54,12 @@ impl RunKind {
 
     /// Whether the task report shows the run while it is in progress.
     pub fn is_shown_in_report(self) -> bool {
-        !matches!(self, Self::FirstApply | Self::Inspect | Self::Prepare)
+        !matches!(self, Self::FirstApply | Self::Inspect | Self::Prepare | Self::PushState)
     }
 
     /// Whether the run is included in metrics.
     pub fn is_counted_in_metrics(self) -> bool {
-        !matches!(self, Self::Inspect | Self::Prepare | Self::Terraform)
+        !matches!(self, Self::Inspect | Self::Prepare | Self::Terraform | Self::PushState)
     }
 
     /// Whether the run log is stored for this outcome.
@@ -67,7 +70,7 @@ impl RunKind {
             Self::Destroy => *outcome != Outcome::Unchanged,
             // Hundreds of drift checks without a difference would displace the useful logs.
             Self::DriftCheck => *outcome != Outcome::Success,
-            Self::Inspect | Self::Prepare => false,
+            Self::Inspect | Self::Prepare | Self::PushState => false,
         }
     }
 
@@ -80,6 +83,7 @@ impl RunKind {
             Self::Prepare => "preparing",
             Self::Terraform => "running a Terraform command on",
             Self::Destroy => "destroying the resources of",
+            Self::PushState => "pushing the unsaved state of",
         }
     }
 }

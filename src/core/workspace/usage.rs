@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::push_recent;
 use crate::extensible::{UnknownFields, is_default};
 use crate::ids::RunId;
+use crate::resource_changes::ResourcesToCheck;
 
 /// The maximum time from process start to lock creation. Terraform locks before planning and does not wait for a lock,
 /// so a later lock belongs to another process, even if no exit was observed.
@@ -27,8 +28,22 @@ pub struct StateUsage {
     /// The task's claim on the URL of its `http` backend.
     #[serde(default, skip_serializing_if = "is_default")]
     pub claim: Option<Claim>,
+    /// The latest apply with changes, until the state that it left is recorded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub open_apply: Option<OpenApply>,
     #[serde(flatten)]
     unknown: UnknownFields,
+}
+
+/// An apply that has planned its changes, and may have made some that no state has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenApply {
+    /// The run of the apply.
+    pub run: RunId,
+    /// The agent that executes it.
+    pub agent: String,
+    /// The planned changes.
+    pub resources: ResourcesToCheck,
 }
 
 /// Ownership of a backend URL. The leader grants it to a single task, so that two first runs cannot both find the URL
@@ -65,6 +80,14 @@ struct LockingProcess {
 }
 
 impl StateUsage {
+    /// Records an apply's plan. The changes of an earlier attempt that is still open remain listed.
+    pub fn record_plan(&mut self, mut apply: OpenApply) {
+        if let Some(earlier) = self.open_apply.as_ref().filter(|it| it.run == apply.run && it.agent == apply.agent) {
+            apply.resources.extend(&earlier.resources);
+        }
+        self.open_apply = Some(apply);
+    }
+
     /// Records that a run is about to start a process that locks the state.
     pub fn record_start(&mut self, run: RunId, holder: String, now_ms: i64) {
         push_recent(&mut self.lockers, LockingProcess { run, holder, started_ms: now_ms, ended_ms: None });

@@ -4,11 +4,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_base::clock;
+use quorate_base::{clock, runtime};
 use quorate_cluster::Feature;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::delegation::exits::{DetachedRun, ExitTracker, REPORT_INTERVAL};
-use quorate_core::task::RunId;
+use quorate_core::state::{StateCall, StateCaller, StateRequest, StateService};
+use quorate_core::task::{RunId, TaskName};
 use quorate_guardian::{Guardian, RunKey};
 use quorate_proto::MemberId;
 use tokio::sync::Notify;
@@ -16,6 +17,7 @@ use tracing::warn;
 
 use super::Transport;
 use super::leases::lock;
+use crate::state::unsaved::deliver;
 
 /// The timeout of one report. The next one is sent without waiting for it if the leader changes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +55,7 @@ impl ExitReports {
     }
 
     /// Sends exit reports to the leader until the agent shuts down.
-    pub(super) async fn run(self: Arc<Self>, transport: Transport, guardian: Guardian) {
+    pub(super) async fn run(self: Arc<Self>, transport: Transport, guardian: Guardian, states: Arc<dyn StateService>) {
         let mut views = transport.views.clone();
         loop {
             let runs = lock(&self.exits).report(clock::now());
@@ -64,7 +66,11 @@ impl ExitReports {
             let leader = views.borrow_and_update().leader.clone();
             let report = async {
                 if let Some(leader) = &leader {
-                    self.send(&runs, leader, &transport, &guardian).await;
+                    for (task, run) in self.send(&runs, leader, &transport, &guardian).await {
+                        let caller = StateCaller::Agent(transport.me.clone());
+                        let call = StateCall { task, caller, request: StateRequest::NothingLost(run) };
+                        runtime::spawn(deliver(states.clone(), call));
+                    }
                 }
                 drop(tokio::time::timeout(REPORT_INTERVAL, self.changed.notified()).await);
             };
@@ -75,7 +81,14 @@ impl ExitReports {
         }
     }
 
-    async fn send(&self, runs: &[DetachedRun], leader: &MemberId, transport: &Transport, guardian: &Guardian) {
+    /// Sends one report. Returns the runs whose lost-apply warning must be withdrawn.
+    async fn send(
+        &self,
+        runs: &[DetachedRun],
+        leader: &MemberId,
+        transport: &Transport,
+        guardian: &Guardian,
+    ) -> Vec<(TaskName, RunId)> {
         let version = transport.views.borrow().members.iter().find(|it| it.id == *leader).and_then(|it| it.version);
         // A leader on an older version waits for the lease release or the grace period, and then stops tracking the
         // run.
@@ -83,8 +96,9 @@ impl ExitReports {
             return lock(&self.exits).acknowledge(runs);
         }
         let call = Call::Detached { agent: transport.me.clone(), runs: runs.to_vec() };
-        let Some(Reply::Kill(stale_runs)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else { return };
-        lock(&self.exits).acknowledge(runs);
+        let Some(Reply::Kill(stale_runs)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else {
+            return Vec::new();
+        };
         for DetachedRun { task, run, .. } in runs.iter().filter(|it| stale_runs.contains(&it.run)) {
             let key = RunKey::new(task.as_str(), run.uuid());
             if guardian.running().contains(&key) {
@@ -92,5 +106,6 @@ impl ExitReports {
                 guardian.stop(&key, "a later run may have started", Some(Duration::ZERO));
             }
         }
+        lock(&self.exits).acknowledge(runs)
     }
 }

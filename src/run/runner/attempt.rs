@@ -112,6 +112,7 @@ impl<'a> Attempt<'a> {
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
             was_killed: false.into(),
+            may_have_lost_changes: false.into(),
             me: &runner.me,
             authority: &runner.authority,
             processes: &runner.processes,
@@ -119,6 +120,9 @@ impl<'a> Attempt<'a> {
             traces: &runner.traces,
         };
         let mut result = self.run_if_changed(&run).await;
+        if run.has_lost_nothing() {
+            runner.processes.exits.update(|exits| exits.record_nothing_lost(start.run));
+        }
         if let Outcome::Failure(reason) | Outcome::Interrupted(reason) = &mut result.outcome {
             // Program output is already redacted, but this message may also contain values added by the agent.
             *reason = run.mask().redact_text(reason);

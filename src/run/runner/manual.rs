@@ -37,6 +37,7 @@ impl ManualRunner<'_> {
                 self.plan().await.map(|(steps, plan)| (Outcome::Success, self.describe(&steps, &plan)))
             }
             ManualRun::Destroy { plan, .. } => self.destroy(plan).await,
+            ManualRun::PushUnsaved { .. } => unreachable!("a push finds the state by itself"),
         };
         self.steps.review.remove_plan().await;
         result

@@ -7,6 +7,7 @@ use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::OneOffResult;
 use quorate_core::definition::spec::TerraformWork;
+use quorate_core::task::manual::{ManualResult, ManualRun};
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::revision::TerraformCli;
 use quorate_terraform::{SelectedBackend, durable, initialized, trace_log, workspace};
@@ -22,7 +23,9 @@ use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state::access::StateAccess;
 use super::state::location::StateLocation;
+use super::state::lost;
 use super::state::migration::StateMigration;
+use super::state::push::StatePush;
 use super::state::record::StateRecord;
 use super::state::unsaved::StateGuard;
 use super::steps::Steps;
@@ -85,7 +88,7 @@ impl<'a> ModuleRun<'a> {
             env,
             handlers,
             is_initialized,
-            has_lost_apply: false.into(),
+            was_apply_killed: false.into(),
             effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
             state_warning: OnceLock::new(),
@@ -156,7 +159,7 @@ impl<'a> ModuleRun<'a> {
         }
         migrator.clean_up().await;
         match outcome {
-            Err(error) => Err(Box::pin(guard.save_state_or_hold(errored_mtime, error)).await),
+            Err(error) => Err(Box::pin(guard.save_state_or_hold(migrator, errored_mtime, error)).await),
             result => result,
         }
     }
@@ -175,6 +178,10 @@ impl<'a> ModuleRun<'a> {
     /// Locates the Terraform state, then runs the steps for this kind of run.
     async fn run_with_state(&self, steps: Steps<'_>) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
         let (start, deployment_role) = (self.run.start, self.run.deployment_role());
+        if let Some(ManualRun::PushUnsaved { run, agent }) = &start.manual {
+            let result = Box::pin(StatePush(steps.migrator).push_held(steps, *run, agent)).await?;
+            return Ok((Outcome::Success, Some(OneOffResult::Manual(ManualResult::Unsaved(result)))));
+        }
         let revision_id = self.run.revision.as_ref().and_then(|revision| revision.id());
         let saved_plan = self.terraform.saved_plans.lock().await.begin(start, revision_id, deployment_role);
         let migration = Box::pin(steps.migrator.find_state()).await?;
@@ -182,6 +189,9 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(ManualRunner { steps, migration }.run(manual_run)).await?;
             Box::pin(StateLocation(steps.migrator).record_version()).await;
             return Ok((outcome, Some(OneOffResult::Manual(result))));
+        }
+        if migration.origin.is_none() {
+            Box::pin(lost::check_local_state(steps.migrator)).await;
         }
         let actions = ActionTracker(steps.workspace);
         if start.kind.applies() {
@@ -199,9 +209,8 @@ impl<'a> ModuleRun<'a> {
         if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {
             first_run::record_applied(steps.workspace).await;
         }
-        // A first apply may have created resources before it failed.
-        if matches!(outcome, Err(AttemptError::Failed(_))) && steps.workspace.record.current().version().is_none() {
-            Box::pin(StateLocation(steps.migrator).record_version()).await;
+        if matches!(outcome, Err(AttemptError::Failed(_))) {
+            Box::pin(StateLocation(steps.migrator).record_after_failure()).await;
         }
         outcome.map_err(|error| actions.explain(error))
     }

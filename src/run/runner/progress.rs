@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_core::definition::address::redact_credentials;
+use quorate_core::resource_changes::ResourceChange;
 use quorate_core::task::TaskName;
 use quorate_core::task::report::RunProgress;
 use quorate_guardian::Stream;
 use quorate_terraform::StepKind;
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::events::{self, ApplyProgress, LineSplitter};
+use tokio::sync::oneshot;
 use tracing::info;
 
 use super::mask::Mask;
@@ -82,6 +84,8 @@ pub(super) struct OutputListener<'a> {
     mask: Mask,
     /// Collects the run's changed resources.
     resources: Option<&'a ChangedResources>,
+    /// Receives an apply's planned changes.
+    plan_sender: Option<oneshot::Sender<Vec<ResourceChange>>>,
 }
 
 impl Drop for OutputListener<'_> {
@@ -111,6 +115,7 @@ impl<'a> OutputListener<'a> {
             progress,
             mask,
             resources: None,
+            plan_sender: None,
         };
         listener.publish_progress();
         listener
@@ -126,6 +131,13 @@ impl<'a> OutputListener<'a> {
     pub(super) fn with_collector(mut self, resources: &'a ChangedResources) -> Self {
         self.resources = Some(resources);
         self
+    }
+
+    /// Returns a channel that receives an apply's planned changes as soon as they are complete.
+    pub(super) fn subscribe_to_plan(&mut self) -> oneshot::Receiver<Vec<ResourceChange>> {
+        let (sender, receiver) = oneshot::channel();
+        self.plan_sender = self.step.applies().then_some(sender);
+        receiver
     }
 
     fn publish_progress(&self) {
@@ -184,6 +196,11 @@ impl<'a> OutputListener<'a> {
         }
         if self.planned_at.is_none() && self.step == StepKind::Apply && self.changes.is_planned() {
             self.planned_at = Some(clock::now().mono);
+        }
+        if let Some(plan) = self.effects.plan()
+            && let Some(sender) = self.plan_sender.take()
+        {
+            drop(sender.send(plan.to_vec()));
         }
         if has_progressed {
             self.publish_progress();

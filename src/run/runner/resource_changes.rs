@@ -18,6 +18,11 @@ impl ChangedResources {
         update(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
     }
 
+    /// Returns the changes of the plan that the attempt has read as JSON, if any.
+    pub(super) fn planned(&self) -> Option<Vec<ResourceChange>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?.planned()
+    }
+
     /// Takes a finished attempt's changes, with secrets redacted from their addresses. Returns `None` if they are
     /// unknown.
     pub(super) fn take(&self, kind: RunKind, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {

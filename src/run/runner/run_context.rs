@@ -44,6 +44,8 @@ pub(super) struct RunContext<'a> {
     pub(super) exit_code: Mutex<Option<i32>>,
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
+    /// Whether an apply may have made a change that the stored state does not have.
+    pub(super) may_have_lost_changes: AtomicBool,
     pub(super) me: &'a MemberId,
     pub(super) authority: &'a RunAuthority,
     pub(super) processes: &'a Processes,
@@ -70,6 +72,15 @@ impl RunContext<'_> {
     /// Returns the token that identifies the run in Terraform state requests.
     pub(super) fn token(&self) -> Token {
         Token { epoch: self.start.epoch, run: self.start.run }
+    }
+
+    pub(super) fn may_have_lost_changes(&self) -> bool {
+        self.may_have_lost_changes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the attempt can prevent or withdraw its run's lost-apply warning.
+    pub(super) fn has_lost_nothing(&self) -> bool {
+        quorate_core::attempt::may_withdraw_warning(self.start) && !self.may_have_lost_changes()
     }
 
     /// Returns the run log, if the run has one.
@@ -153,6 +164,7 @@ impl RunContext<'_> {
         output_kind: OutputKind,
         on_output: OutputCallback<'_>,
     ) -> Result<ProcessResult, AttemptError> {
+        self.was_killed.store(false, Ordering::Relaxed);
         self.interruption.check()?;
         let result = self.spawn_and_wait(spawn, output_kind, on_output).await;
         *self.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = match &result {

@@ -179,6 +179,9 @@ impl Steps<'_> {
                     if !step.kind.is_setup() {
                         Box::pin(StateLocation(self.migrator).record(migration)).await?;
                     }
+                    if step.kind.applies() {
+                        Box::pin(StateLocation(self.migrator).record_before_apply()).await;
+                    }
                     if step.kind == StepKind::ApplyPlan && planned_actions.is_none() {
                         planned_actions = Some(Box::pin(self.approved_actions(plan_source)).await?);
                     }
@@ -332,7 +335,7 @@ impl Steps<'_> {
                 let inputs_unchanged = attempt::matches_last_apply(run.start, fingerprint) && !run.secrets.is_dynamic();
                 steps.drift_check_only(if inputs_unchanged { PlanInputs::AsApplied } else { PlanInputs::Changed })
             }
-            RunKind::Prepare | RunKind::Terraform | RunKind::Destroy => steps.init_only(),
+            RunKind::Prepare | RunKind::Terraform | RunKind::Destroy | RunKind::PushState => steps.init_only(),
         })
     }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_base::runtime;
@@ -26,6 +26,7 @@ use super::run_context::RunContext;
 use super::state::access::StateAccessGuard;
 use super::state::lock::{LockOutcome, StateLock};
 use super::state::record::StateRecord;
+use super::state::{lost, push};
 use super::terraform_tools::TerraformTools;
 
 /// Maximum size of a JSON plan that is held in memory in full, and that the guardian can pipe to a policy program.
@@ -46,8 +47,8 @@ pub(super) struct WorkingDir<'a> {
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<quorate_terraform::handler::Handler>,
     pub(super) is_initialized: bool,
-    /// Whether an apply was killed, so the state may be missing resources that it created.
-    pub(super) has_lost_apply: AtomicBool,
+    /// Whether the latest apply process was killed.
+    pub(super) was_apply_killed: AtomicBool,
     /// What the latest apply process reported.
     pub(super) effects: Mutex<ApplyEffects>,
     pub(super) record: StateRecord,
@@ -353,7 +354,7 @@ impl WorkingDir<'_> {
         let (run, task, kind, has_json_events) = (self.run, &self.run.start.run_name, step.kind, step.emits_events);
         debug!(task = task.as_str(), step = kind.as_str(), "terraform");
         run.log_message(kind.as_str());
-        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
+        if kind.applies() {
             run.secrets.share_leases();
         }
         let mut spawn = run.spawn_request(step.argv, run.dir());
@@ -374,34 +375,39 @@ impl WorkingDir<'_> {
         let is_lasting_init = kind == StepKind::Init && !run.start.is_speculative();
         if is_lasting_init {
             self.flush_init(|dir, _| durable::begin_init(dir)).await?;
+        } else if kind.applies() {
+            push::begin_apply(self).await?;
         }
         let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
         let listener =
             OutputListener::new(task, kind, has_json_events, self.terraform.settings.log && !is_data, self.progress);
         let mut listener = listener.with_mask(run.mask().clone()).with_collector(&run.resources);
-        let result = if is_data {
-            self.capture_output(spawn, kind == StepKind::ShowPlan, output).await
-        } else {
-            let output_kind = match kind {
-                StepKind::Init => OutputKind::ModuleSources,
-                _ if has_json_events => OutputKind::Events,
-                _ => OutputKind::Text,
-            };
-            run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| listener.handle(stream, bytes, lost_bytes))
+        let plan = listener.subscribe_to_plan();
+        let execution = async {
+            let result = if is_data {
+                self.capture_output(spawn, kind == StepKind::ShowPlan, output).await
+            } else {
+                let output_kind = match kind {
+                    StepKind::Init => OutputKind::ModuleSources,
+                    _ if has_json_events => OutputKind::Events,
+                    _ => OutputKind::Text,
+                };
+                run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| {
+                    listener.handle(stream, bytes, lost_bytes)
+                })
                 .await
+            };
+            (result, listener.planned_at(), listener.finish())
         };
-        if let Some(planned_at) = listener.planned_at() {
+        let ((result, planned_at, effects), ()) = tokio::join!(execution, lost::record_plan(self, plan));
+        if let Some(planned_at) = planned_at {
             span.add_child("plan", planned_at);
         }
         // Exit code 2 of `plan` means that there are changes.
         end_span(span, &result, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
-        let mut effects = listener.finish();
-        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
-            self.has_lost_apply.store(run.was_killed.load(Ordering::Relaxed), Ordering::Relaxed);
-            if matches!(result, Err(AttemptError::GuardianLost(_))) {
-                effects.handle_gap();
-            }
-            *self.effects() = effects;
+        if kind.applies() {
+            lost::record_end(self, effects, &result);
+            push::end_apply(self, &result).await;
         }
         drop(init_lock);
         if is_lasting_init && !matches!(result, Err(AttemptError::GuardianLost(_))) {

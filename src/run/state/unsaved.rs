@@ -152,6 +152,18 @@ impl UnsavedState {
     }
 }
 
+/// Whether a request must be repeated, because no leader has answered it.
+pub(crate) fn is_leader_unavailable(response: &StateResponse) -> bool {
+    matches!(response, StateResponse::NoLeader(_) | StateResponse::Unknown(_))
+}
+
+/// Repeats a request until a leader answers it.
+pub(crate) async fn deliver(service: Arc<dyn StateService>, call: StateCall) {
+    while is_leader_unavailable(&service.handle_borrowed(&call).await) {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
 /// Parses the run ID from `errored-<run>.tfstate`.
 fn parse_run_id(path: &Path) -> Option<RunId> {
     let run = path.file_name()?.to_str()?.strip_prefix("errored-")?.get(..32)?;

@@ -35,12 +35,11 @@ fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (StateDe
         RUN.get(values, &task).map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
     let last_applied = before.left_by(quorate_core::records::applied::last_success(&task, values));
     let decision = state::decide(call, before.clone(), content, fence, last_applied, leadership, 0);
-    if decision.response != StateResponse::Done {
-        return (decision, HoldChanges::default());
-    }
     let written = decision.writes.iter().find(|entry| entry.key == index);
     let after = written.map_or_else(|| before.clone(), |entry| StateIndex::decode(entry.value.as_deref()).unwrap());
-    (decision, cause.changes(&task, &before, &after, state::CONTENT_MAX as u64))
+    let limit = state::CONTENT_MAX as u64;
+    let changes = cause.changes_for(&decision.response, &task, (&before, &after), limit, leadership.restore_epoch);
+    (decision, changes)
 }
 
 impl World {

@@ -54,9 +54,9 @@ impl Unsaved {
     pub(super) fn record_hold_changes(&mut self, changes: &[HoldChange]) {
         for change in changes {
             match change {
-                HoldChange::Place(hold) => self.reported_runs.extend(hold.run),
+                HoldChange::Place(hold) | HoldChange::Supersede { hold, .. } => self.reported_runs.extend(hold.run),
                 HoldChange::Dismiss => self.dismissed.extend(&self.reported_runs),
-                HoldChange::Release(_) | HoldChange::Saved { .. } => {}
+                HoldChange::Release(_) | HoldChange::Saved { .. } | HoldChange::Withdraw { .. } => {}
             }
         }
     }

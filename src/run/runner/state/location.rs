@@ -3,7 +3,9 @@
 use std::sync::PoisonError;
 
 use quorate_base::runtime;
+use quorate_core::attempt;
 use quorate_core::state::StateFile;
+use quorate_core::task::RunKind;
 use quorate_terraform::StepKind;
 use tracing::debug;
 
@@ -47,14 +49,38 @@ impl StateLocation<'_> {
         self.store_after(async { self.read_version().await.map(drop) }).await;
     }
 
+    /// Records the version that an interrupted apply has left, which the next unsaved state would be compared with.
+    pub(in crate::runner) async fn record_before_apply(&self) {
+        if self.0.workspace.record.usage().open_apply.is_some() && self.0.workspace.record.current().is_in_backend() {
+            self.record_version().await;
+        }
+    }
+
+    /// Records the version after a failed run. An unsaved state is compared with the backend first ([`super::push`]).
+    pub(in crate::runner) async fn record_after_failure(&self) {
+        let workspace = self.0.workspace;
+        let (has_planned, has_failed_to_save) = {
+            let effects = workspace.effects();
+            (effects.plan().is_some(), effects.has_failed_to_save())
+        };
+        // Terraform before 1.0 reports no plan, and a first apply may have created resources before it failed.
+        if (has_planned || workspace.record.current().version().is_none()) && !has_failed_to_save {
+            self.record_version().await;
+        }
+    }
+
     /// Stores the record after `read` has updated it. Neither changes the run's result or exit code.
     async fn store_after(&self, read: impl Future<Output = Result<(), AttemptError>>) {
         let StateMigration { run, workspace, .. } = self.0;
+        if !self.is_tracked() || !workspace.record.current().is_located_at(&self.0.backend_access()) {
+            return;
+        }
         let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.is_tracked()
-            && workspace.record.current().is_located_at(&self.0.backend_access())
-            && let Err(error) = read.await.and(workspace.record.store(run).await)
-        {
+        let result = read.await;
+        if result.is_ok() && !run.may_have_lost_changes() && !attempt::follows_open_attempt(run.start) {
+            workspace.record.update(|record| record.usage.open_apply = None);
+        }
+        if let Err(error) = result.and(workspace.record.store(run).await) {
             debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the state version");
         }
         *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = exit_code;
@@ -87,10 +113,14 @@ impl StateLocation<'_> {
             return Ok(None);
         }
         let content = self.pull().await?;
-        if let Some(version) = StateFile::read(&content).version() {
-            record.update(|record| record.record_written(&self.0.backend_access(), version));
-        }
+        self.record_contents(&content);
         Ok(Some(content))
+    }
+
+    /// Notes the state that the run's backend has now.
+    pub(super) fn record_contents(&self, content: &[u8]) {
+        let (access, is_by_operator) = (self.0.backend_access(), self.0.run.start.kind == RunKind::Terraform);
+        self.0.workspace.record.update(|it| it.record_contents(&access, &StateFile::read(content), is_by_operator));
     }
 
     fn is_tracked(&self) -> bool {

@@ -176,7 +176,7 @@ impl StateMigration<'_> {
     }
 
     /// Converts the state to plaintext if it `needs_push`, and otherwise to the form that this run's binary would write.
-    async fn convert_encryption(&self, content: Vec<u8>, needs_push: bool) -> Result<Vec<u8>, AttemptError> {
+    pub(super) async fn convert_encryption(&self, content: Vec<u8>, needs_push: bool) -> Result<Vec<u8>, AttemptError> {
         if self.workspace.binary.kind != Kind::OpenTofu || StateFile::read(&content).is_encrypted() != needs_push {
             return Ok(content);
         }

@@ -158,7 +158,7 @@ impl<'a> StateSearch<'a> {
                 .collect(),
             is_initialized: self.is_initialized(),
             is_clustered: access.is_clustered,
-            creates_plan: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform),
+            creates_plan: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform | RunKind::PushState),
         }
     }
 

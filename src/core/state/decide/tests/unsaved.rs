@@ -189,3 +189,84 @@ fn a_run_from_before_a_restore_does_not_replace_the_restored_state() {
     world.begin_apply(token(2, 2));
     assert_eq!(world.rescue(token(2, 2), with(2, &["new"])), StateResponse::Done);
 }
+
+impl World {
+    /// Delivers a conflicting file as its agent does, and returns the holds that its report places.
+    fn deliver(&mut self, token: Token, content: &[u8]) -> Vec<HoldChange> {
+        assert_ne!(self.rescue(token, content.to_vec()), StateResponse::Done);
+        let (record, before) = (aside_of(token, content), self.document());
+        let response = self.ask(StateCaller::Agent(agent("a1")), StateRequest::ReportUnsaved(record.clone()));
+        HoldCause::ReportUnsaved(record)
+            .changes_for(&response, "fw", (&before, &self.document()), LIMIT, self.restored)
+            .placed
+    }
+
+    fn after_two_applies() -> Self {
+        let mut world = Self::new();
+        world.begin_apply(token(1, 1));
+        world.put(token(1, 1), "i", with(1, &["a"]));
+        world.begin_apply(token(2, 2));
+        world.put(token(2, 2), "i", with(2, &["a", "c"]));
+        world
+    }
+}
+
+#[test]
+fn a_file_that_conflicts_only_with_a_later_run_is_superseded_and_lists_its_orphans() {
+    for serial in [2, 5] {
+        let mut world = World::after_two_applies();
+        world.finish();
+        let changes = world.deliver(token(1, 1), &with(serial, &["a", "b"]));
+        let [HoldChange::Supersede { hold, writers }] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!((writers.as_slice(), hold.resources.0.changes.len()), ([token(2, 2).run].as_slice(), 1));
+    }
+}
+
+#[test]
+fn a_file_that_waited_for_a_later_run_is_superseded_when_that_run_has_finished() {
+    let (mut world, content) = (World::after_two_applies(), with(5, &["a", "b"]));
+    assert!(matches!(world.deliver(token(1, 1), &content)[..], [HoldChange::Place(_)]));
+    world.finish();
+    let upload = |world: &mut World| {
+        let (before, response) = (world.document(), world.rescue(token(1, 1), content.clone()));
+        let cause = HoldCause::UploadUnsaved(aside_of(token(1, 1), &content));
+        cause.changes_for(&response, "fw", (&before, &world.document()), LIMIT, Epoch(0)).placed
+    };
+    assert!(matches!(upload(&mut world)[..], [HoldChange::Supersede { .. }]));
+    world.ask(StateCaller::Operator, StateRequest::DismissUnsaved);
+    assert_eq!(upload(&mut world), []);
+}
+
+#[test]
+fn a_conflict_with_an_operator_a_restore_or_another_lineage_still_holds() {
+    let content = with(5, &["a", "b"]);
+    let unrelated = String::from_utf8(content.clone()).unwrap().replace(r#""l""#, r#""other""#).into_bytes();
+    for (is_edited, restored, run, content) in [
+        (true, 0, token(1, 1), &content),
+        (false, 2, token(1, 1), &content),
+        (false, 0, token(1, 1), &unrelated),
+        (false, 0, token(0, 9), &content),
+    ] {
+        let mut world = World::after_two_applies();
+        world.finish();
+        world.restored = Epoch(restored);
+        if is_edited {
+            world.ask(StateCaller::Operator, StateRequest::Push { content: with(3, &["c"]), force: false });
+        }
+        let changes = world.deliver(run, content);
+        assert!(matches!(&changes[..], [HoldChange::Place(hold)] if hold.blocks), "{changes:?}");
+    }
+}
+
+#[test]
+fn a_run_that_lost_nothing_releases_its_lock_without_a_warning() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    let report = |world: &mut World, id| {
+        assert_eq!(world.placed(StateCaller::Agent(agent(id)), StateRequest::NothingLost(token(1, 1).run)), []);
+        world.document().lock.is_some()
+    };
+    assert!(report(&mut world, "a1"), "the run's next attempt may have the lock");
+    world.start(token(2, 2));
+    assert_eq!([report(&mut world, "a2"), report(&mut world, "a1")], [true, false]);
+}

@@ -1,0 +1,126 @@
+//! Pushes the states that applies could not save to a Terraform backend, for as long as their holds stand
+//! (docs/protocol.md, W9).
+//!
+//! Each attempt is a one-off run on the leader, so it has the task's lease and follows every earlier run.
+
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use tracing::{info, warn};
+
+use super::context::Context;
+use super::leader_state::ActivePush;
+use super::state::State;
+use super::{OneOffResult, workspaces};
+use crate::extensible::Unencoded;
+use crate::hold::{Hold, HoldChange, Reason};
+use crate::task::manual::{ManualResult, ManualRun};
+use crate::task::{Outcome, RunId, TaskName};
+use crate::workspace::unsaved::PushResult;
+
+/// The delay after a failed attempt grows by this much each time, up to [`RETRY_DELAY`].
+const RETRY_STEP: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// After this many attempts, the delay is [`LONG_OUTAGE_DELAY`].
+const FREQUENT_ATTEMPTS: usize = 40;
+const LONG_OUTAGE_DELAY: Duration = Duration::from_mins(1);
+/// The delay while an operator has to decide. The next attempt notices if they have pushed the file.
+const OPERATOR_DELAY: Duration = Duration::from_mins(5);
+/// The delay while the task is busy.
+const BUSY_DELAY: Duration = Duration::from_secs(1);
+/// The timeout of an attempt, which may have to install providers.
+const TIMEOUT: Duration = Duration::from_mins(5);
+
+/// What the hold says first once the file is known to conflict.
+const CONFLICT_NOTE: &str = "the backend's state was changed after this apply, so the file is not pushed automatically, and \
+                             pushing it would undo that change: ";
+
+/// Starts the pushes that are due, and cancels those whose hold is gone.
+pub(super) fn advance(cx: &mut Context<'_>) {
+    let now = cx.state.time.now.mono;
+    for (task, mut schedule) in std::mem::take(&mut cx.state.term.pushes) {
+        let holds = unsaved_holds(&task, cx.state);
+        match &mut schedule.active {
+            Some(push) if !push.is_cancelled && cx.runs.get(push.run).is_some() => {
+                push.is_cancelled =
+                    !holds.iter().any(|hold| (hold.run, &hold.agent) == (push.hold.run, &push.hold.agent));
+                if push.is_cancelled {
+                    cx.runs.cancel(push.run, "cancelled because the hold was released", None, cx.state);
+                }
+            }
+            None if holds.is_empty() || !workspaces::stores_state_locations(cx.state) => continue,
+            None if schedule.due_at <= now => {
+                schedule.due_at = now + BUSY_DELAY;
+                // An agent that is down must not keep another's file waiting.
+                schedule.active = start(&task, &holds[schedule.attempts % holds.len()], cx);
+            }
+            _ => {}
+        }
+        cx.state.term.pushes.insert(task, schedule);
+    }
+}
+
+/// Returns when [`advance`] is next due, on the `Now::mono` clock.
+pub(super) fn poll_timeout(state: &State) -> Option<Duration> {
+    state.term.pushes.values().filter(|it| it.active.is_none()).map(|it| it.due_at).min()
+}
+
+/// Whether this run pushes an unsaved state.
+pub(super) fn is_push(run: RunId, state: &State) -> bool {
+    state.term.pushes.values().any(|it| it.active.as_ref().is_some_and(|push| push.run == run))
+}
+
+/// Releases or replaces the hold according to a push's result, or schedules the next attempt.
+pub(super) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneOffResult>, state: &mut State) {
+    let finished = state.term.pushes.iter_mut().find_map(|(task, schedule)| {
+        let push = schedule.active.take_if(|push| push.run == run)?;
+        schedule.attempts += 1;
+        Some((task.clone(), push, schedule.attempts))
+    });
+    let Some((task, ActivePush { hold, is_cancelled: false, .. }, attempts)) = finished else { return };
+    let delay = match (result, hold.run, hold.agent.clone()) {
+        (Some(OneOffResult::Manual(ManualResult::Unsaved(result))), Some(run), Some(agent)) => match result {
+            PushResult::Saved => {
+                info!(task = task.as_str(), %run, "the backend has the state that an apply could not save");
+                return state.change_holds(&task, &HoldChange::Saved { run, agent });
+            }
+            PushResult::Superseded(resources) => {
+                let hold = Hold { resources: Unencoded(resources), ..hold };
+                return state.change_holds(&task, &HoldChange::Supersede { hold, writers: Vec::new() });
+            }
+            PushResult::Conflict if !hold.text.starts_with(CONFLICT_NOTE) => {
+                let text = format!("{CONFLICT_NOTE}{}", hold.text);
+                state.change_holds(&task, &HoldChange::Place(Hold { text, ..hold }));
+                OPERATOR_DELAY
+            }
+            PushResult::Conflict | PushResult::Unavailable => OPERATOR_DELAY,
+        },
+        _ => {
+            let reason = outcome.result().1.unwrap_or_default();
+            warn!(task = task.as_str(), reason, "failed to push an unsaved state, will retry");
+            let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
+            if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
+        }
+    };
+    let has_others = unsaved_holds(&task, state).len() > 1;
+    if let Some(schedule) = state.term.pushes.get_mut(&task) {
+        schedule.due_at = state.time.now.mono + if has_others { delay.min(LONG_OUTAGE_DELAY) } else { delay };
+    }
+}
+
+fn unsaved_holds(task: &TaskName, state: &State) -> Vec<Hold> {
+    state.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState).cloned().collect()
+}
+
+/// Starts the run for a hold, unless the task is busy or gone.
+fn start(task: &TaskName, hold: &Hold, cx: &mut Context<'_>) -> Option<ActivePush> {
+    let mut spec = cx.state.registry.task(task).filter(|spec| spec.module().is_some())?;
+    let request = ManualRun::PushUnsaved { run: hold.run?, agent: MemberId::new(hold.agent.clone()?).ok()? };
+    if !cx.leadership.accepts_changes(cx.state) || cx.check_one_off_allowed(&spec).is_err() {
+        return None;
+    }
+    spec.timeout = Some(TIMEOUT);
+    let (leader, now) = (cx.state.settings.local_id.to_string(), cx.state.time.moment());
+    let run = cx.state.tasks.begin_manual(spec, request, leader, now).ok()?;
+    Some(ActivePush { run, hold: hold.clone(), is_cancelled: false })
+}

@@ -1,0 +1,173 @@
+//! Decides what to do with a state that an apply could not save to a Terraform backend (docs/protocol.md, W9).
+//!
+//! `terraform state push` compares only serials, and each failed write has raised the file's. It would therefore
+//! overwrite a newer state. A file is pushed only onto the version that its apply started from.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Workspace;
+use crate::ids::{RunId, TaskName};
+use crate::resource_changes::ResourcesToCheck;
+use crate::state::{Orphans, StateFile, StateVersion, with_version};
+
+/// The apply that an unsaved state comes from. Its agent writes this down before the apply starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsavedOrigin {
+    /// The task. Several can share a directory.
+    pub task: TaskName,
+    /// The run of the apply.
+    pub run: RunId,
+    /// The recorded version that the unsaved state replaces, or `None` for a first state.
+    pub base: Option<StateVersion>,
+}
+
+/// What became of an unsaved state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PushResult {
+    /// The backend has its content.
+    Saved,
+    /// A later apply has stored its own state, which is missing these resources.
+    Superseded(ResourcesToCheck),
+    /// Something else has changed the backend's state, so an operator decides.
+    Conflict,
+    /// Its agent does not have the file, or the task has another backend.
+    Unavailable,
+}
+
+/// The next step for an unsaved state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PushDecision {
+    /// Push this content. Its serial is the backend's next, so Terraform refuses it after any other write.
+    Push(Vec<u8>),
+    /// There is nothing to push.
+    Finish(PushResult),
+}
+
+/// Compares an unsaved state with the one that the backend has now. `stored` is empty if it has none.
+pub fn decide(record: &Workspace, origin: &UnsavedOrigin, unsaved: &[u8], stored: &[u8]) -> PushDecision {
+    let (file, backend) = (StateFile::read(unsaved), StateFile::read(stored));
+    if file.has_same_content(&backend) {
+        return PushDecision::Finish(PushResult::Saved);
+    }
+    let (version, recorded) = (backend.version(), record.version());
+    let is_blank = stored.trim_ascii().is_empty() || backend.is_blank();
+    let is_unchanged = match &origin.base {
+        Some(base) => version.as_ref() == Some(base) && recorded == Some(base),
+        // Creating a workspace writes a blank state. One that an operator emptied has a higher serial.
+        None => {
+            is_blank
+                && version.as_ref().is_none_or(|it| it.serial <= 1)
+                && (recorded.is_none() || recorded == version.as_ref())
+        }
+    };
+    if is_unchanged
+        && (is_blank || have_same_lineage(&file, &backend))
+        && let Some(content) = with_version(unsaved, version.as_ref())
+    {
+        return PushDecision::Push(content);
+    }
+    let is_recorded_apply = recorded == version.as_ref() && record.details().is_some_and(|it| !it.is_by_operator);
+    let is_open_apply = record.usage.open_apply.as_ref().is_some_and(|apply| apply.run != origin.run);
+    PushDecision::Finish(if version.is_some() && version != origin.base && (is_recorded_apply || is_open_apply) {
+        PushResult::Superseded(Orphans::find(unsaved, stored).as_ref().map(Orphans::to_check).unwrap_or_default())
+    } else {
+        PushResult::Conflict
+    })
+}
+
+/// Whether the backend's state can be one that an apply read or wrote before it failed to save `unsaved`: they differ only
+/// in the `addresses` that it was changing. Only the apply's own run may ask, since a later edit could look the same.
+pub fn is_from_same_apply(unsaved: &[u8], stored: &[u8], addresses: &BTreeSet<String>) -> bool {
+    let (file, backend) = (StateFile::read(unsaved), StateFile::read(stored));
+    let instances = file.managed_instances().zip(backend.managed_instances());
+    have_same_lineage(&file, &backend)
+        && instances.is_some_and(|(a, b)| a.symmetric_difference(&b).all(|(address, _)| addresses.contains(address)))
+}
+
+fn have_same_lineage(a: &StateFile<'_>, b: &StateFile<'_>) -> bool {
+    a.version().zip(b.version()).is_some_and(|(a, b)| a.lineage == b.lineage)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::workspace::BackendAccess;
+    use crate::workspace::usage::OpenApply;
+
+    fn state(serial: u64, names: &[&str]) -> Vec<u8> {
+        let resource =
+            |name| json!({"mode": "managed", "type": "t", "name": name, "instances": [{"attributes": {"id": 1}}]});
+        let resources: Vec<_> = names.iter().map(resource).collect();
+        let state =
+            json!({"terraform_version": "1", "lineage": "l", "serial": serial, "resources": resources, "outputs": {}});
+        state.to_string().into_bytes()
+    }
+
+    fn recorded(content: &[u8], is_by_operator: bool) -> Workspace {
+        let mut record = Workspace::default();
+        record.record_contents(&BackendAccess::CLUSTER, &StateFile::read(content), is_by_operator);
+        record
+    }
+
+    /// Decides for an apply that started from `base` and created `t.b`, and whose failed writes raised its serial.
+    fn decision(record: &Workspace, base: &[u8], stored: &[u8]) -> String {
+        let origin =
+            UnsavedOrigin { task: "fw".into(), run: RunId::from_u128(1), base: StateFile::read(base).version() };
+        match decide(record, &origin, &state(9, &["a", "b"]), stored) {
+            PushDecision::Push(content) => format!("push {}", StateFile::read(&content).version().unwrap().serial),
+            PushDecision::Finish(PushResult::Superseded(list)) => format!("orphan {}", list.changes[0].address),
+            PushDecision::Finish(result) => format!("{result:?}"),
+        }
+    }
+
+    #[test]
+    fn a_file_is_pushed_only_onto_the_version_that_its_apply_started_from() {
+        let base = state(3, &["a"]);
+        for (stored, expected) in [
+            (base.clone(), "push 4"),
+            (state(5, &["a", "b"]), "Saved"),
+            (state(4, &["a", "c"]), "Conflict"),
+            (state(4, &[]), "Conflict"),
+            (Vec::new(), "Conflict"),
+            (b"an error page".to_vec(), "Conflict"),
+        ] {
+            assert_eq!(decision(&recorded(&base, false), &base, &stored), expected);
+        }
+        assert_eq!(
+            decision(&recorded(&state(4, &["c"]), false), &base, &base),
+            "Conflict",
+            "the backend was rolled back"
+        );
+    }
+
+    #[test]
+    fn a_first_state_is_pushed_onto_a_new_workspace_but_not_onto_an_emptied_one() {
+        for (stored, expected) in [(Vec::new(), "push 1"), (state(1, &[]), "push 2"), (state(3, &[]), "Conflict")] {
+            assert_eq!(decision(&Workspace::default(), b"", &stored), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_later_apply_supersedes_a_file() {
+        let (base, later) = (state(3, &["a"]), state(4, &["a", "c"]));
+        assert_eq!(decision(&recorded(&later, false), &base, &later), "orphan t.b");
+        assert_eq!(decision(&recorded(&later, true), &base, &later), "Conflict");
+        assert_eq!(decision(&recorded(&later, false), &base, &state(5, &["c"])), "Conflict");
+        for (run, expected) in [(1, "Conflict"), (2, "orphan t.b")] {
+            let (mut record, run) = (recorded(&base, false), RunId::from_u128(run));
+            record.usage.record_plan(OpenApply { run, agent: "a1".to_owned(), resources: ResourcesToCheck::default() });
+            assert_eq!(decision(&record, &base, &later), expected);
+        }
+    }
+
+    #[test]
+    fn an_apply_recognizes_its_own_write_but_not_the_removal_of_another_resource() {
+        let addresses = ["t.b".to_owned(), "t.c".to_owned()].into();
+        let is_own = |stored: &[&str]| is_from_same_apply(&state(9, &["a", "b", "c"]), &state(4, stored), &addresses);
+        assert_eq!([is_own(&["a", "b"]), is_own(&["b"]), is_own(&["a", "d"])], [true, false, false]);
+    }
+}
