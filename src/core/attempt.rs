@@ -7,6 +7,8 @@ pub mod fingerprint;
 mod review;
 mod saved_plans;
 
+use std::time::Duration;
+
 pub use self::review::{PlanSource, StalePlanReason, Verdict, check_approved, invalidates_pending_plan, is_reviewed};
 pub use self::saved_plans::{SAVED_BYTES_MAX, SavedPlan, SavedPlans};
 use crate::definition::Fingerprint;
@@ -18,6 +20,11 @@ use crate::task::{Outcome, RunKind, StartAttempt};
 /// operate on what is already applied.
 pub fn picks_up_edits(start: &StartAttempt) -> bool {
     start.manual.as_ref().is_none_or(ManualRun::includes_module_edits) && start.kind != RunKind::DriftCheck
+}
+
+/// Returns the attempt's timeout. A push has its own, because the task waits for a backend that may hang.
+pub fn timeout(start: &StartAttempt) -> Option<Duration> {
+    if start.kind == RunKind::PushState { Some(Duration::from_mins(5)) } else { start.spec.timeout }
 }
 
 /// Whether an earlier attempt of this run has left its apply open, so that it may have lost changes.

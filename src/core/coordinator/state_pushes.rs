@@ -28,8 +28,6 @@ const LONG_OUTAGE_DELAY: Duration = Duration::from_mins(1);
 const OPERATOR_DELAY: Duration = Duration::from_mins(5);
 /// The delay while the task is busy.
 const BUSY_DELAY: Duration = Duration::from_secs(1);
-/// The timeout of an attempt, which may have to install providers.
-const TIMEOUT: Duration = Duration::from_mins(5);
 
 /// What the hold says first once the file is known to conflict.
 const CONFLICT_NOTE: &str = "the backend's state was changed after this apply, so the file is not pushed automatically, and \
@@ -42,8 +40,7 @@ pub(super) fn advance(cx: &mut Context<'_>) {
         let holds = unsaved_holds(&task, cx.state);
         match &mut schedule.active {
             Some(push) if !push.is_cancelled && cx.runs.get(push.run).is_some() => {
-                push.is_cancelled =
-                    !holds.iter().any(|hold| (hold.run, &hold.agent) == (push.hold.run, &push.hold.agent));
+                push.is_cancelled = !stands(&push.hold, &holds);
                 if push.is_cancelled {
                     cx.runs.cancel(push.run, "cancelled because the hold was released", None, cx.state);
                 }
@@ -77,35 +74,46 @@ pub(super) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
         schedule.attempts += 1;
         Some((task.clone(), push, schedule.attempts))
     });
-    let Some((task, ActivePush { hold, is_cancelled: false, .. }, attempts)) = finished else { return };
-    let delay = match (result, hold.run, hold.agent.clone()) {
-        (Some(OneOffResult::Manual(ManualResult::Unsaved(result))), Some(run), Some(agent)) => match result {
-            PushResult::Saved => {
-                info!(task = task.as_str(), %run, "the backend has the state that an apply could not save");
-                return state.change_holds(&task, &HoldChange::Saved { run, agent });
-            }
-            PushResult::Superseded(resources) => {
-                let hold = Hold { resources: Unencoded(resources), ..hold };
-                return state.change_holds(&task, &HoldChange::Supersede { hold, writers: Vec::new() });
-            }
-            PushResult::Conflict if !hold.text.starts_with(CONFLICT_NOTE) => {
-                let text = format!("{CONFLICT_NOTE}{}", hold.text);
-                state.change_holds(&task, &HoldChange::Place(Hold { text, ..hold }));
-                OPERATOR_DELAY
-            }
-            PushResult::Conflict | PushResult::Unavailable => OPERATOR_DELAY,
-        },
-        _ => {
-            let reason = outcome.result().1.unwrap_or_default();
-            warn!(task = task.as_str(), reason, "failed to push an unsaved state, will retry");
-            let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
-            if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
-        }
+    let Some((task, ActivePush { hold, .. }, attempts)) = finished else { return };
+    if !stands(&hold, &unsaved_holds(&task, state)) {
+        return;
+    }
+    let delay = if let Some(OneOffResult::Manual(ManualResult::Unsaved(result))) = result {
+        handle_result(&task, hold, result, state)
+    } else {
+        let reason = outcome.result().1.unwrap_or_default();
+        warn!(task = task.as_str(), reason, "failed to push an unsaved state, will retry");
+        let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
+        if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
     };
     let has_others = unsaved_holds(&task, state).len() > 1;
     if let Some(schedule) = state.term.pushes.get_mut(&task) {
         schedule.due_at = state.time.now.mono + if has_others { delay.min(LONG_OUTAGE_DELAY) } else { delay };
     }
+}
+
+/// Changes the hold for a file that was compared with the backend's state. Returns the delay until the next attempt.
+fn handle_result(task: &TaskName, hold: Hold, result: PushResult, state: &mut State) -> Duration {
+    let (change, delay) = match result {
+        PushResult::Saved if let Some((run, agent)) = hold.run.zip(hold.agent.clone()) => {
+            info!(task = task.as_str(), %run, "the backend has the state that an apply could not save");
+            (HoldChange::Saved { run, agent }, BUSY_DELAY)
+        }
+        PushResult::Superseded(resources) => {
+            let hold = Hold { resources: Unencoded(resources), ..hold };
+            (HoldChange::Supersede { hold, writers: Vec::new() }, BUSY_DELAY)
+        }
+        PushResult::Conflict if !hold.text.starts_with(CONFLICT_NOTE) => {
+            (HoldChange::Place(Hold { text: format!("{CONFLICT_NOTE}{}", hold.text), ..hold }), OPERATOR_DELAY)
+        }
+        _ => return OPERATOR_DELAY,
+    };
+    state.change_holds(task, &change);
+    delay
+}
+
+fn stands(hold: &Hold, holds: &[Hold]) -> bool {
+    holds.iter().any(|it| (it.run, &it.agent) == (hold.run, &hold.agent))
 }
 
 fn unsaved_holds(task: &TaskName, state: &State) -> Vec<Hold> {
@@ -114,12 +122,11 @@ fn unsaved_holds(task: &TaskName, state: &State) -> Vec<Hold> {
 
 /// Starts the run for a hold, unless the task is busy or gone.
 fn start(task: &TaskName, hold: &Hold, cx: &mut Context<'_>) -> Option<ActivePush> {
-    let mut spec = cx.state.registry.task(task).filter(|spec| spec.module().is_some())?;
+    let spec = cx.state.registry.task(task).filter(|spec| spec.module().is_some())?;
     let request = ManualRun::PushUnsaved { run: hold.run?, agent: MemberId::new(hold.agent.clone()?).ok()? };
     if !cx.leadership.accepts_changes(cx.state) || cx.check_one_off_allowed(&spec).is_err() {
         return None;
     }
-    spec.timeout = Some(TIMEOUT);
     let (leader, now) = (cx.state.settings.local_id.to_string(), cx.state.time.moment());
     let run = cx.state.tasks.begin_manual(spec, request, leader, now).ok()?;
     Some(ActivePush { run, hold: hold.clone(), is_cancelled: false })

@@ -37,6 +37,11 @@ impl Outbox {
 
     /// Logs that a due task became blocked or unblocked. Returns whether anything was logged.
     pub(super) fn log_obstacle(&mut self, task_state: &mut TaskState) -> bool {
+        // A push passes the hold, which still blocks the task.
+        let kinds = [task_state.one_off.as_ref().map(|it| it.kind), task_state.run.as_ref().map(|it| it.kind)];
+        if kinds.contains(&Some(super::RunKind::PushState)) {
+            return false;
+        }
         let blocker = task_state.long_lived_obstacle().filter(|it| !it.is_intentional()).cloned();
         let blocker = blocker.or_else(|| task_state.progress().filter(|it| it.kind == ObstacleKind::NoExecutor));
         let (level, text) =

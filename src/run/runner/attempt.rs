@@ -208,7 +208,7 @@ impl<'a> Attempt<'a> {
     /// entry.
     async fn journal_and_execute(&self, run: &RunContext<'_>, needs_fingerprint: bool) -> AttemptResult {
         let RunContext { start, authority, interruption, .. } = *run;
-        interruption.start_timeout(start.spec.timeout);
+        interruption.start_timeout(attempt::timeout(start));
         let lease_check =
             if authority.is_delegated(start.run) { Ok(()) } else { authority.own_lease(start.epoch).map(|_| ()) };
         if let Err(error) = interruption.check().and(lease_check) {

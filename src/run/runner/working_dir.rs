@@ -393,7 +393,7 @@ impl WorkingDir<'_> {
                     _ => OutputKind::Text,
                 };
                 run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| {
-                    listener.handle(stream, bytes, lost_bytes)
+                    listener.handle(stream, bytes, lost_bytes);
                 })
                 .await
             };

@@ -10,6 +10,7 @@ use quorate_proto::{ClusterId, Epoch};
 use super::super::document::index_key;
 use super::super::{RETAINED_VERSIONS, UNSAVED_STATES_MAX};
 use super::*;
+use crate::state::Version;
 use crate::task::RunId;
 
 /// The registers of a task, with functions that send requests.
@@ -273,7 +274,7 @@ fn the_last_applied_version_is_retained_until_another_apply_succeeds() {
     }
     let versions = world.document().versions;
     assert_eq!(versions.iter().map(|it| it.serial).collect::<Vec<_>>(), [5, 32, 33, 34, 35, 36, 37, 38, 39, 40]);
-    for crate::state::Version { number, serial, .. } in versions {
+    for Version { number, serial, .. } in versions {
         let response = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });
         assert!(matches!(response, StateResponse::Content { content, .. } if content == state("a", serial, "")));
     }
