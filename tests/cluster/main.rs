@@ -16,6 +16,7 @@
 
 mod actions;
 mod addresses;
+mod apply_faults;
 mod approval;
 mod auto_reload;
 mod autopilot;

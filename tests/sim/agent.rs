@@ -6,7 +6,7 @@
 //! - `host` drives the pure components as `peer::gossip` and `agent::driver` do. `runs` simulates the runner and its
 //!   guardian, `successes` the guardian's reports, and `executor` an executor's messages.
 //! - `terraform` is a fake Terraform with non-idempotent resources, served by `state_handler`. In `unsaved`, applies
-//!   leave their states in files.
+//!   leave their states in files. `apply_faults` strikes at each step of an apply.
 //! - `clients` and `faults` generate events, and `checks` verifies the results.
 //! - `probes` supplies the results of the dependency checks, and `outages` disconnects some agents from Consul.
 //! - `pause` and `holds` block runs.
@@ -28,6 +28,7 @@
 //! Encryption, run logs and tokens are not simulated.
 
 mod advice;
+mod apply_faults;
 mod backends;
 mod blips;
 mod checks;
@@ -105,7 +106,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         let mut required_stats = vec!["processes"];
         let has_own_tasks = scenario.has_pools() || scenario.is_unattended();
         required_stats.extend((!has_own_tasks).then_some("states stored"));
-        let has_clients = !scenario.has_blips() && !has_own_tasks && !scenario.checks_health();
+        let has_clients =
+            !scenario.has_blips() && !scenario.has_apply_faults() && !has_own_tasks && !scenario.checks_health();
         required_stats.extend(client_stats.iter().filter(|_| has_clients));
         assert!(
             trace || required_stats.iter().all(|stat| band.stats.get(stat) > 0),
@@ -186,6 +188,7 @@ fn removing_any_agent_rule_breaks_an_invariant() {
         (Rule::StaleRunIsRepaired, &Scenario::BLIPS, &["wrong device"]),
         (Rule::StaleRunIsRepaired, &Scenario::BLIPS_DELEGATED, &["wrong device"]),
         (Rule::LaterApplyEndsHold, &Scenario::BLIPS, &["no operator"]),
+        (Rule::LaterApplyEndsHold, &Scenario::APPLY_FAULTS, &["no operator"]),
         (Rule::DrainOutlivesLeader, &Scenario::DELEGATED, &["drain"]),
         (Rule::StaleSourceKeepsInstances, &Scenario::POOLS, &["dead site"]),
         (Rule::StaleSourceKeepsInstances, &Scenario::POOLS_DELEGATED, &["dead site"]),
@@ -247,6 +250,13 @@ fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
     }
+}
+
+#[test]
+fn a_leader_that_stays_although_it_cannot_store_a_state_loses_that_state() {
+    let scenario = Scenario { defect: Some(health::Defect::FullDiskIsFinal), ..Scenario::APPLY_FAULTS };
+    let run = |seed| run(&scenario, Rules::default(), seed, false);
+    assert!(find_violation(scenario.name, "disk fault", &["disk fault"], 1_000, run).is_some());
 }
 
 #[test]

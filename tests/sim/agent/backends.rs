@@ -35,7 +35,7 @@ impl Backends {
 
     fn read(&self, access: &BackendAccess) -> LocationContents {
         let Some(serial) = self.serial_at(access) else { return LocationContents::Empty };
-        let file = State { serial, resources: (0..serial).collect() }.encode(EXTERNAL);
+        let file = State { serial, resources: (0..serial).collect(), is_small: false }.encode(EXTERNAL);
         LocationContents::State(StateFile::read(&file).outline())
     }
 }

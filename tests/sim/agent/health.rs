@@ -29,6 +29,7 @@ pub(super) enum Defect {
     NoTaskIsReported,
     EveryStartIsReady,
     NoTieIsBroken,
+    FullDiskIsFinal,
 }
 
 impl World {

@@ -29,6 +29,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, 
 use super::events::ReportedEvents;
 use super::executor::Executor;
 use super::exit_reports::ExitReports;
+use super::health::Defect;
 use super::probes::Probes;
 use super::revisions::SiteFiles;
 use super::runs::{Attempt, Guardian};
@@ -38,6 +39,7 @@ use super::world::{ProcessId, World};
 use crate::leadership::clock::{HostClock, SimTime};
 use crate::leadership::disk::Disk;
 use crate::leadership::rng::Rng;
+use quorate_core::cluster::DiskFault;
 
 /// An action that a process executes.
 pub(super) type Input = Box<dyn FnOnce(&mut World)>;
@@ -514,12 +516,21 @@ impl World {
             };
             let write_id = process.commits.write(epoch, keys, BTreeMap::new(), then);
             let blobs: Vec<BlobHash> = puts.iter().filter_map(|put| Some(put.value.as_ref()?.blob()?.0)).collect();
-            world.deliver_after(life, if blobs.is_empty() { 0 } else { 6 * MS }, move |world| {
-                for hash in blobs {
+            let is_full = matches!(process.probes.disk_fault, Some(DiskFault::Full(_)));
+            // The other scenarios have recorded seeds, in which a leader always stores its blobs.
+            let can_fail = world.scenario.has_apply_faults() && !blobs.is_empty();
+            let error = (can_fail && is_full).then(|| match world.scenario.defect {
+                Some(Defect::FullDiskIsFinal) => ProposeError::Rejected("it is full".to_owned()),
+                _ => ProposeError::DiskFull("it is full".to_owned()),
+            });
+            let stall = world.hosts[life.host].disk.busy_until.saturating_sub(world.now);
+            let delay = if blobs.is_empty() { 0 } else { 6 * MS } + if can_fail && !is_full { stall } else { 0 };
+            world.deliver_after(life, delay, move |world| {
+                for hash in blobs.into_iter().filter(|_| error.is_none()) {
                     world.store_blob(life, hash);
                 }
                 if let Some(process) = world.process(life) {
-                    process.commits.handle_prepared(write_id, Ok(puts));
+                    process.commits.handle_prepared(write_id, error.map_or(Ok(puts), Err));
                 }
                 world.with_cluster(life, |_, _| {});
             });

@@ -195,6 +195,10 @@ impl Scenario {
     pub(super) const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
+    /// The task and faults from `apply_faults`.
+    pub(super) const APPLY_FAULTS: Self = Self { name: "agent-apply-faults", faults: &[], ..Self::MIXED };
+    const APPLY_FAULTS_DELEGATED: Self =
+        Self { name: "agent-apply-faults-delegated", delegates: true, ..Self::APPLY_FAULTS };
     pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
     pub(super) const DEVICES: Self = Self { name: "agent-devices", ..Self::MIXED };
     pub(super) const DEVICES_DELEGATED: Self = Self { name: "agent-devices-delegated", ..Self::DELEGATED };
@@ -241,6 +245,8 @@ impl Scenario {
     const TIES_PAIR: Self = Self { name: "agent-eligibility-ties-pair", agents: 2, ..Self::HEALTH };
     const TIES_DELEGATED: Self = Self { name: "agent-eligibility-ties-delegated", delegates: true, ..Self::HEALTH };
     pub(super) const ALL: &[Self] = &[
+        Self::APPLY_FAULTS,
+        Self::APPLY_FAULTS_DELEGATED,
         Self::ELIGIBILITY,
         Self::ELIGIBILITY_FIVE,
         Self::ELIGIBILITY_DELEGATED,
@@ -327,7 +333,13 @@ impl Scenario {
 
     /// Whether applies are slow and may abandon a Terraform state write.
     pub(super) fn loses_states(&self) -> bool {
-        [Self::UNSAVED.name, Self::UNSAVED_DELEGATED.name].contains(&self.name) || self.has_blips()
+        [Self::UNSAVED.name, Self::UNSAVED_DELEGATED.name].contains(&self.name)
+            || self.has_blips()
+            || self.has_apply_faults()
+    }
+
+    pub(super) fn has_apply_faults(&self) -> bool {
+        self.name.starts_with(Self::APPLY_FAULTS.name)
     }
 
     pub(super) fn has_pools(&self) -> bool {
@@ -393,6 +405,8 @@ impl Scenario {
             &["ordered removals", "waits done", "unlisted instances"]
         } else if self.has_pools() {
             &["failing sites inherited", "silent sites inherited", "waits done in an outage", "full restarts"]
+        } else if self.has_apply_faults() {
+            &["inline states", "blob states", "lost applies", "states set aside"]
         } else if self.has_blips() {
             &["stale runs", "states rescued", "states set aside"]
         } else if self.loses_states() {
@@ -513,6 +527,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     if scenario.checks_health() {
         return vec![module(MODULE, on_consul())];
+    }
+    if scenario.has_apply_faults() {
+        return super::apply_faults::tasks();
     }
     if scenario.has_blips() {
         return super::blips::tasks();

@@ -12,8 +12,8 @@ use crate::leadership::clock::SimTime;
 /// The timeout after which a caller retries a request, and the original request's handler is dropped.
 pub(super) const REQUEST_TIMEOUT: SimTime = 300 * MS;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Step {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
     #[default]
     Lock,
     Get,
@@ -25,7 +25,7 @@ enum Step {
 /// One `terraform apply`.
 #[derive(Debug, Default)]
 pub(super) struct Apply {
-    step: Step,
+    pub(super) step: Step,
     next_request_at: SimTime,
     state: State,
     /// Whether the apply left its Terraform state in a local file.
@@ -44,6 +44,8 @@ impl Apply {
 pub(super) struct State {
     pub(super) serial: u64,
     pub(super) resources: BTreeSet<u64>,
+    /// Whether the state fits in a register. Otherwise it is a blob, which needs the disk and TCP.
+    pub(super) is_small: bool,
 }
 
 impl State {
@@ -51,7 +53,7 @@ impl State {
         let state: Value = serde_json::from_slice(content).unwrap();
         let id = |resource: &Value| resource["instances"][0]["attributes"]["id"].as_u64().unwrap();
         let resources = state["resources"].as_array().unwrap().iter().map(id).collect();
-        Self { serial: state["serial"].as_u64().unwrap(), resources }
+        Self { serial: state["serial"].as_u64().unwrap(), resources, is_small: state["more"] == "" }
     }
 
     pub(super) fn encode(&self, task: &str) -> Vec<u8> {
@@ -60,8 +62,8 @@ impl State {
             json!({"module": module, "mode": "managed", "type": "t", "name": format!("r{id}"), "instances": instances})
         };
         let resources: Vec<_> = self.resources.iter().map(resource).collect();
-        // The state is too large for a register, so it needs TCP.
-        let state = json!({"lineage": "l", "serial": self.serial, "resources": resources, "more": " ".repeat(2_100)});
+        let more = " ".repeat(if self.is_small { 0 } else { 2_100 });
+        let state = json!({"lineage": "l", "serial": self.serial, "resources": resources, "more": more});
         state.to_string().into_bytes()
     }
 }
@@ -74,7 +76,7 @@ impl World {
         let Some(step) = self.children[&number].apply.as_ref().filter(is_due).map(|apply| apply.step) else { return };
         // Only first attempts fail spontaneously, so that each trigger leads to a success.
         let child = &self.children[&number];
-        let may_fail = if self.scenario.has_blips() {
+        let may_fail = if self.scenario.has_blips() || self.unsaved.is_partitioned {
             child.kill_at.is_some()
         } else {
             self.scenario.loses_states() && child.start.attempt == 0 && !self.is_calm()
@@ -138,6 +140,7 @@ impl World {
                     return self.fail("state", format!("an apply begins without the resource {lacking}"));
                 }
                 apply.state.serial += 1;
+                apply.state.is_small = self.unsaved.has_small_states;
                 apply.state.resources.insert(resource);
                 if loses_states {
                     self.unsaved.created_resources.insert(resource, child.start.run);

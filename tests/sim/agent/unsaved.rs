@@ -27,6 +27,9 @@ pub(super) struct Unsaved {
     /// The runs that a hold or warning identified, and those that a dismissal may have covered.
     reported_runs: BTreeSet<RunId>,
     dismissed: BTreeSet<RunId>,
+    pub(super) has_small_states: bool,
+    /// Whether a stopped apply gives up on its write, as it does when it finds no leader.
+    pub(super) is_partitioned: bool,
 }
 
 /// One `errored.tfstate`.
@@ -221,7 +224,7 @@ impl World {
 
     // The operator.
 
-    fn published_holds(&mut self, life: ProcessId) -> Vec<Hold> {
+    pub(super) fn published_holds(&mut self, life: ProcessId) -> Vec<Hold> {
         let snapshot = self.process(life).unwrap().snapshot.clone().unwrap_or_default();
         snapshot.tasks.iter().filter(|task| task.name == MODULE).flat_map(|task| task.holds.clone()).collect()
     }

@@ -178,6 +178,9 @@ impl World {
         if self.scenario.checks_health() {
             return self.play_health();
         }
+        if self.scenario.has_apply_faults() {
+            return self.play_apply_faults();
+        }
         if self.scenario.has_blips() {
             return self.play_blips();
         }
@@ -306,6 +309,7 @@ impl World {
         }
         self.now >= CALM_FROM
             || self.scenario.checks_health()
+            || self.scenario.has_apply_faults()
             || [Scenario::STORIES.name, Scenario::ADVICE.name].contains(&self.scenario.name)
     }
 
