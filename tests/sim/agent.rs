@@ -6,7 +6,7 @@
 //! - `host` drives the pure components as `peer::gossip` and `agent::driver` do. `runs` simulates the runner and its
 //!   guardian, `successes` the guardian's reports, and `executor` an executor's messages.
 //! - `terraform` is a fake Terraform with non-idempotent resources, served by `state_handler`. In `unsaved`, applies
-//!   leave their states in files. `apply_faults` strikes at each step of an apply.
+//!   leave their states in files. `apply_faults` strikes at each step of an apply, and in `pushes` a backend fails.
 //! - `clients` and `faults` generate events, and `checks` verifies the results.
 //! - `probes` supplies the results of the dependency checks, and `outages` disconnects some agents from Consul.
 //! - `pause` and `holds` block runs.
@@ -52,6 +52,7 @@ mod outages;
 mod pause;
 mod pools;
 mod probes;
+mod pushes;
 mod regressions;
 mod renames;
 mod replacements;
@@ -106,8 +107,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         let mut required_stats = vec!["processes"];
         let has_own_tasks = scenario.has_pools() || scenario.is_unattended();
         required_stats.extend((!has_own_tasks).then_some("states stored"));
-        let has_clients =
-            !scenario.has_blips() && !scenario.has_apply_faults() && !has_own_tasks && !scenario.checks_health();
+        let has_script = scenario.has_blips() || scenario.has_apply_faults() || scenario.has_pushes();
+        let has_clients = !has_script && !has_own_tasks && !scenario.checks_health();
         required_stats.extend(client_stats.iter().filter(|_| has_clients));
         assert!(
             trace || required_stats.iter().all(|stat| band.stats.get(stat) > 0),
@@ -253,10 +254,16 @@ fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
 }
 
 #[test]
-fn a_leader_that_stays_although_it_cannot_store_a_state_loses_that_state() {
-    let scenario = Scenario { defect: Some(health::Defect::FullDiskIsFinal), ..Scenario::APPLY_FAULTS };
-    let run = |seed| run(&scenario, Rules::default(), seed, false);
-    assert!(find_violation(scenario.name, "disk fault", &["disk fault"], 1_000, run).is_some());
+fn a_final_disk_error_or_an_unchecked_push_breaks_an_invariant() {
+    use health::Defect;
+    for (defect, scenario, invariant) in [
+        (Defect::FullDiskIsFinal, Scenario::APPLY_FAULTS, "disk fault"),
+        (Defect::PushIsUnchecked, Scenario::PUSHES, "overwrite"),
+    ] {
+        let scenario = Scenario { defect: Some(defect), ..scenario };
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
+        assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub(super) enum Defect {
     EveryStartIsReady,
     NoTieIsBroken,
     FullDiskIsFinal,
+    PushIsUnchecked,
 }
 
 impl World {

@@ -212,7 +212,7 @@ impl World {
             mode: Mode::Daemon,
             clustered: agents > 1,
             is_witness: false,
-            stores_terraform_state: true,
+            stores_terraform_state: !self.scenario.has_pushes(),
             tasks: SchedulerSettings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,

@@ -162,7 +162,9 @@ impl World {
     /// Continues an attempt once its revision is also committed.
     pub(super) fn spawn_with_revision(&mut self, life: ProcessId, run: RunId) {
         let start = self.process(life).unwrap().attempts[&run].start.clone();
-        if self.guards_state(&start) {
+        if self.scenario.has_pushes() {
+            self.run_with_backend(life, &start);
+        } else if self.guards_state(&start) {
             self.spawn_if_state_current(life, &start);
         } else if start.task == EXTERNAL {
             self.spawn_with_moved_state(life, &start);
@@ -370,6 +372,12 @@ impl World {
             world.end_attempt(life, run, if reply == Some(Reply::Done) { outcome } else { lost });
         };
         self.call_for_run(life, run, call, Box::new(then));
+    }
+
+    /// Finishes a one-off run successfully, with a result for its caller.
+    pub(super) fn end_with_result(&mut self, life: ProcessId, run: RunId, result: OneOffResult) {
+        self.process(life).unwrap().attempts.get_mut(&run).unwrap().result = Some(result);
+        self.end_attempt(life, run, Outcome::Success);
     }
 
     /// Reports an attempt's outcome to its leader.

@@ -199,6 +199,12 @@ impl Scenario {
     pub(super) const APPLY_FAULTS: Self = Self { name: "agent-apply-faults", faults: &[], ..Self::MIXED };
     const APPLY_FAULTS_DELEGATED: Self =
         Self { name: "agent-apply-faults-delegated", delegates: true, ..Self::APPLY_FAULTS };
+    /// The backend from `pushes`.
+    pub(super) const PUSHES: Self = Self {
+        name: "agent-pushes",
+        faults: &[Fault::KillLeader, Fault::PowerLoss, Fault::Partition, Fault::StepDown, Fault::Terminate],
+        ..Self::MIXED
+    };
     pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
     pub(super) const DEVICES: Self = Self { name: "agent-devices", ..Self::MIXED };
     pub(super) const DEVICES_DELEGATED: Self = Self { name: "agent-devices-delegated", ..Self::DELEGATED };
@@ -245,6 +251,7 @@ impl Scenario {
     const TIES_PAIR: Self = Self { name: "agent-eligibility-ties-pair", agents: 2, ..Self::HEALTH };
     const TIES_DELEGATED: Self = Self { name: "agent-eligibility-ties-delegated", delegates: true, ..Self::HEALTH };
     pub(super) const ALL: &[Self] = &[
+        Self::PUSHES,
         Self::APPLY_FAULTS,
         Self::APPLY_FAULTS_DELEGATED,
         Self::ELIGIBILITY,
@@ -338,6 +345,10 @@ impl Scenario {
             || self.has_apply_faults()
     }
 
+    pub(super) fn has_pushes(&self) -> bool {
+        self.name == Self::PUSHES.name
+    }
+
     pub(super) fn has_apply_faults(&self) -> bool {
         self.name.starts_with(Self::APPLY_FAULTS.name)
     }
@@ -405,6 +416,8 @@ impl Scenario {
             &["ordered removals", "waits done", "unlisted instances"]
         } else if self.has_pools() {
             &["failing sites inherited", "silent sites inherited", "waits done in an outage", "full restarts"]
+        } else if self.has_pushes() {
+            &["states pushed", "edits by a colleague"]
         } else if self.has_apply_faults() {
             &["inline states", "blob states", "lost applies", "states set aside"]
         } else if self.has_blips() {
@@ -528,7 +541,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     if scenario.checks_health() {
         return vec![module(MODULE, on_consul())];
     }
-    if scenario.has_apply_faults() {
+    if scenario.has_apply_faults() || scenario.has_pushes() {
         return super::apply_faults::tasks();
     }
     if scenario.has_blips() {

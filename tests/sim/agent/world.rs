@@ -22,6 +22,7 @@ use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
 use super::pools::Pools;
+use super::pushes::Pushes;
 use super::restores::Restores;
 use super::reviews::Reviews;
 use super::revisions::{Site, SiteFiles};
@@ -96,6 +97,7 @@ pub(super) struct World {
     pub(super) setup: Setup,
     pub(super) unattended: Unattended,
     pub(super) unsaved: Unsaved,
+    pub(super) pushes: Pushes,
     /// The module task's name in the configuration files.
     pub(super) module: &'static str,
     pub(super) checks: Checks,
@@ -156,6 +158,7 @@ impl World {
             setup: Setup::from_seed(seed),
             unattended: Unattended::default(),
             unsaved: Unsaved::default(),
+            pushes: Pushes::default(),
             module: MODULE,
             checks: Checks::default(),
             stats: Stats::default(),
@@ -177,6 +180,9 @@ impl World {
         }
         if self.scenario.checks_health() {
             return self.play_health();
+        }
+        if self.scenario.has_pushes() {
+            return self.play_pushes();
         }
         if self.scenario.has_apply_faults() {
             return self.play_apply_faults();
