@@ -6,24 +6,24 @@ use crate::hold::{Hold, Reason};
 
 /// `x`: the run does not start. The last two columns are an apply on request, and one with `-force`.
 const TABLE: &str = "
-                    apply  first  drift  inspect  prepare  terraform  destroy  request  force
-    disabled        x      .      x      .        .        .          .        x        x
-    unreadable      x      x      x      x        x        x          x        x        x
-    revision-unusable x    x      x      .        .        .          x        x        x
-    held            x      x      x      .        .        .          x        x        x
-    cluster-version x      .      x      .        .        .          .        x        x
-    paused          x      x      x      .        .        .          x        x        .
-    undefined       x      x      x      x        .        x          x        x        x
-    window          x      x      .      .        .        .          x        x        .
-    rename-check    x      x      x      x        x        x          x        x        x
-    former-run      x      x      x      x        x        x          x        x        x
-    no-inputs       x      x      x      x        x        x          x        x        x
-    no-outputs      x      x      x      x        .        x          x        x        x
-    earlier-task    x      x      .      .        .        .          .        x        x
-    target          x      x      x      x        .        x          x        x        x
-    guard           x      .      x      .        .        .          .        x        x
-    parked          x      .      x      .        .        .          .        .        .
-    hand-over       x      x      x      x        x        x          x        x        x
+                    apply  first  drift  inspect  prepare  terraform  destroy  push  request  force
+    disabled        x      .      x      .        .        .          .        .     x        x
+    unreadable      x      x      x      x        x        x          x        x     x        x
+    revision-unusable x    x      x      .        .        .          x        .     x        x
+    held            x      x      x      .        .        .          x        .     x        x
+    cluster-version x      .      x      .        .        .          .        .     x        x
+    paused          x      x      x      .        .        .          x        .     x        .
+    undefined       x      x      x      x        .        x          x        .     x        x
+    window          x      x      .      .        .        .          x        .     x        .
+    rename-check    x      x      x      x        x        x          x        x     x        x
+    former-run      x      x      x      x        x        x          x        x     x        x
+    no-inputs       x      x      x      x        x        x          x        x     x        x
+    no-outputs      x      x      x      x        .        x          x        .     x        x
+    earlier-task    x      x      .      .        .        .          .        .     x        x
+    target          x      x      x      x        .        x          x        .     x        x
+    guard           x      .      x      .        .        .          .        .     x        x
+    parked          x      .      x      .        .        .          .        .     .        .
+    hand-over       x      x      x      x        x        x          x        x     x        x
 ";
 
 /// Whether a run starts despite this obstacle. `force` is `None` if the run was not requested.
@@ -60,7 +60,7 @@ fn each_obstacle_blocks_exactly_the_run_kinds_listed_in_the_table() {
         let runs = RunKind::ALL.iter().map(|run| (*run, None)).chain(requests);
         let found: Vec<_> = runs.map(|(run, force)| if starts(obstacle, run, force) { "." } else { "x" }).collect();
         let row = rows.iter().find(|row| row.first() == Some(&obstacle.name()));
-        assert_eq!(found, row.map_or(&["."; 9][..], |row| &row[1..]), "{}", obstacle.name());
+        assert_eq!(found, row.map_or(&["."; 10][..], |row| &row[1..]), "{}", obstacle.name());
     }
 }
 
