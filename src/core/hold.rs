@@ -17,6 +17,10 @@ const MAX_HOLDS: usize = 10;
 /// What to do with a resource that the state is missing.
 const ORPHAN_ADVICE: &str = "import or delete them, unless another address manages the same object";
 
+/// How the hold for a backend's unsaved state ends, until the leader knows that it cannot push the file.
+const PUSH_ADVICE: &str = "Fix the backend: the leader keeps trying to push the file, and then releases the task. To push it \
+                           yourself, compare both states first, and log in to that agent";
+
 /// Why a task has a hold or warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -122,7 +126,8 @@ impl Hold {
     pub fn lost_apply(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
             "the apply of run {run} on {agent} was killed or its machine failed, so the state may be missing \
-             resources that it created. Look for such resources, and {ORPHAN_ADVICE}"
+             resources that it created. `quorate task show {task}` lists its plan, if that was recorded. Look for such \
+             resources, and {ORPHAN_ADVICE}"
         );
         Self { blocks: false, ..Self::new(task, Reason::LostApply, text).with_run(run, &agent) }
     }
@@ -144,6 +149,41 @@ impl Hold {
              missing resources that it created. Look for such resources, and {ORPHAN_ADVICE}"
         );
         Self { text, ..Self::lost_apply(task, run, agent) }
+    }
+
+    /// Creates the hold for a state that an apply could not save to a backend. `push` is the command that pushes `file`.
+    pub fn unsaved_in_backend(task: &str, run: RunId, agent: &impl std::fmt::Display, file: &str, push: &str) -> Self {
+        let text = format!(
+            "an apply could not save its state, so the stored state is stale. The state is in {file} on {agent}. \
+             {PUSH_ADVICE}"
+        );
+        let command = format!("{push} && {}", dismiss_command(task));
+        Self { command, ..Self::new(task, Reason::UnsavedState, text) }.with_run(run, &agent)
+    }
+
+    /// Returns [`Self::unsaved_in_backend`] with the advice for a backend whose state has changed.
+    pub fn with_conflict(&self, task: &str) -> Option<Self> {
+        let push = self.command.strip_suffix(&format!(" && {}", dismiss_command(task)))?;
+        let advice = format!(
+            "The leader does not push it, because the backend no longer has the version that the apply started from. \
+             Compare both states. If the apply itself wrote that version, as a long one does, run `{push}` on that agent. \
+             Otherwise that would undo another change: find the resources that only the file has, and {ORPHAN_ADVICE}"
+        );
+        self.with_advice(task, &advice)
+    }
+
+    /// Returns [`Self::unsaved_in_backend`] with the advice for a file that the leader cannot get.
+    pub fn without_file(&self, task: &str) -> Option<Self> {
+        let advice = format!(
+            "The leader cannot push it, because the file is gone or too large, or the task has another backend. Push it \
+             with `terraform state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
+        );
+        self.with_advice(task, &advice)
+    }
+
+    fn with_advice(&self, task: &str, advice: &str) -> Option<Self> {
+        let text = format!("{}{advice}", self.text.strip_suffix(PUSH_ADVICE)?);
+        Some(Self { text, command: dismiss_command(task), ..self.clone() })
     }
 
     /// Returns the warning that replaces this unsaved-state hold, because the file arrived too late for the next apply.

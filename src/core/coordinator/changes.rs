@@ -41,6 +41,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
         }
+        // An operator has not asked for the push, and cannot know when the next one starts.
+        Request::Manual { task, .. } | Request::Inspect { task } if super::state_pushes::is_active(&task, cx.state) => {
+            Ok(RequestProgress::Busy(task))
+        }
         Request::Manual { caller, task, run } => manual::begin(task, run, caller, cx),
         Request::ReplaceState { task, replacement } => {
             super::workspaces::record_replacement(&task, replacement, cx.state);

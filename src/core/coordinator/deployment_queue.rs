@@ -3,7 +3,8 @@
 //! A task whose inputs keep changing runs back to back, so a caller would never find it idle. A deployment therefore
 //! waits in this queue, and is served before the scheduler starts anything else for that task.
 //!
-//! An approval also waits here, but only for the end of the run that generated its plan.
+//! An approval also waits here, but only for the end of the run that generated its plan. An inspection or a
+//! Terraform command waits for the push of an unsaved state.
 
 use std::time::Duration;
 

@@ -29,10 +29,6 @@ const OPERATOR_DELAY: Duration = Duration::from_mins(5);
 /// The delay while the task is busy.
 const BUSY_DELAY: Duration = Duration::from_secs(1);
 
-/// What the hold says first once the file is known to conflict.
-const CONFLICT_NOTE: &str = "the backend's state was changed after this apply, so the file is not pushed automatically, and \
-                             pushing it would undo that change: ";
-
 /// Starts the pushes that are due, and cancels those whose hold is gone.
 pub(super) fn advance(cx: &mut Context<'_>) {
     let now = cx.state.time.now.mono;
@@ -42,7 +38,8 @@ pub(super) fn advance(cx: &mut Context<'_>) {
             Some(push) if !push.is_cancelled && cx.runs.get(push.run).is_some() => {
                 push.is_cancelled = !stands(&push.hold, &holds);
                 if push.is_cancelled {
-                    cx.runs.cancel(push.run, "cancelled because the hold was released", None, cx.state);
+                    // `state push` ignores SIGINT.
+                    cx.runs.cancel(push.run, "cancelled because the hold was released", Some(Duration::ZERO), cx.state);
                 }
             }
             None if holds.is_empty() || !workspaces::stores_state_locations(cx.state) => continue,
@@ -60,6 +57,11 @@ pub(super) fn advance(cx: &mut Context<'_>) {
 /// Returns when [`advance`] is next due, on the `Now::mono` clock.
 pub(super) fn poll_timeout(state: &State) -> Option<Duration> {
     state.term.pushes.values().filter(|it| it.active.is_none()).map(|it| it.due_at).min()
+}
+
+/// Whether a push of this task has been started, and has not finished.
+pub(super) fn is_active(task: &TaskName, state: &State) -> bool {
+    state.term.pushes.get(task).is_some_and(|it| it.active.is_some())
 }
 
 /// Whether this run pushes an unsaved state.
@@ -103,8 +105,9 @@ fn handle_result(task: &TaskName, hold: Hold, result: PushResult, state: &mut St
             let hold = Hold { resources: Unencoded(resources), ..hold };
             (HoldChange::Supersede { hold, writers: Vec::new() }, BUSY_DELAY)
         }
-        PushResult::Conflict if !hold.text.starts_with(CONFLICT_NOTE) => {
-            (HoldChange::Place(Hold { text: format!("{CONFLICT_NOTE}{}", hold.text), ..hold }), OPERATOR_DELAY)
+        PushResult::Conflict if let Some(hold) = hold.with_conflict(task) => (HoldChange::Place(hold), OPERATOR_DELAY),
+        PushResult::Unavailable if let Some(hold) = hold.without_file(task) => {
+            (HoldChange::Place(hold), OPERATOR_DELAY)
         }
         _ => return OPERATOR_DELAY,
     };

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use test_support::server::{Response, serve};
-use test_support::until;
+use test_support::{quorate, stderr, until};
 
 use super::{Fixture, MODULE, agents};
 
@@ -52,6 +52,11 @@ fn a_new_leader_fetches_the_file_and_pushes_it_when_the_backend_allows() {
     wait_held(&net, 1, "errored.tfstate on a1");
     net.run(0, "step-down");
     net.0.wait_leader(1, &[0, 1, 2]);
+    net.0[1].wait_log("pushing the unsaved state");
+    // An operator's command waits for the push.
+    let address = format!("-http-addr=http://{}", net.0[1].addr);
+    let output = quorate(&["task", "terraform", &address, "net", "--", "version"]).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
     net.0[1].wait_log("failed to push an unsaved state");
     backend.lock().unwrap().is_denied = false;
     net.wait_in_sync(1);
@@ -80,7 +85,17 @@ fn a_state_that_someone_changed_is_not_overwritten() {
     // Terraform would push anything over an emptied state.
     let emptied = json!({"version": 4, "terraform_version": "1.0.0", "lineage": "l", "serial": 7, "outputs": {}, "resources": []});
     *backend.lock().unwrap() = Backend { state: Some(emptied.clone()), is_denied: false };
-    wait_held(&net, 0, "not pushed automatically");
+    wait_held(&net, 0, "The leader does not push it");
     assert_eq!(backend.lock().unwrap().state, Some(emptied));
+    net.0.end();
+}
+
+#[test]
+fn the_hold_says_that_its_file_is_gone() {
+    let (net, _) = denied_apply(1);
+    net.open_gate();
+    wait_held(&net, 0, "errored.tfstate on a1");
+    std::fs::remove_file(net.0[0].data().with_file_name("tasks").join("net/errored.tfstate")).unwrap();
+    wait_held(&net, 0, "the file is gone");
     net.0.end();
 }

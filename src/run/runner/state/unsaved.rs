@@ -11,7 +11,7 @@ use quorate_base::runtime;
 use quorate_base::runtime::spawn_blocking;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
-use quorate_core::hold::{Hold, Reason, dismiss_command};
+use quorate_core::hold::Hold;
 use quorate_core::journal;
 use quorate_core::state::{StateCall, StateCaller, StateRequest, StateResponse, StateService, shell_quote};
 use quorate_core::task::{ObstacleKind, RunId, TaskName};
@@ -242,13 +242,8 @@ impl StateGuard<'_> {
 /// Builds the hold for a state that a run could not save to a Terraform backend.
 fn unsaved_state_hold(task: &str, run: RunId, me: &MemberId, dir: &Path) -> Hold {
     let dir = dir.display().to_string();
-    let text = format!(
-        "an apply could not save its state, so the stored state is stale. The state is in {dir}/{ERRORED_STATE_FILE} on \
-         {me}. Fix the backend. If the leader does not push the file then, compare both states, and log in to {me}"
-    );
     let push = format!("terraform -chdir={} state push {ERRORED_STATE_FILE}", shell_quote(&dir));
-    let command = format!("{push} && {}", dismiss_command(task));
-    Hold { command, ..Hold::new(task, Reason::UnsavedState, text) }.with_run(run, me)
+    Hold::unsaved_in_backend(task, run, me, &format!("{dir}/{ERRORED_STATE_FILE}"), &push)
 }
 
 fn hold_call(task: &TaskName, hold: Hold, me: &MemberId) -> StateCall {
