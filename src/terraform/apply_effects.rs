@@ -27,22 +27,22 @@ const SAVE_ERROR: &str = "Failed to save state";
 /// How far an apply has come, according to its events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// It has printed no event.
+    /// No event has been printed.
     #[default]
     Unknown,
     Planning,
     Planned,
     Changing,
-    /// It has printed its summary, which follows the last write of the state.
+    /// The final summary has been printed, which follows the last write of the state.
     Saved,
 }
 
 /// How an apply process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyEnd {
-    /// It exited with this code, if that is known.
+    /// The process exited, with this code if known.
     Exited(Option<i32>),
-    /// It had no chance to clean up, or may still be running.
+    /// The process had no chance to clean up, or may still be running.
     Killed,
 }
 

@@ -26,13 +26,13 @@ pub struct UnsavedOrigin {
 /// What became of an unsaved state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PushResult {
-    /// The backend has its content.
+    /// The backend has the file's content.
     Saved,
     /// A later apply has stored its own state, which is missing these resources.
     Superseded(ResourcesToCheck),
     /// Something else has changed the backend's state, so an operator decides.
     Conflict,
-    /// Its agent does not have the file, or the task has another backend.
+    /// The run's agent does not have the file, or the task has another backend.
     Unavailable,
 }
 
