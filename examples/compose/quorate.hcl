@@ -36,12 +36,6 @@ task {
     names     = ["web"]
   }
   buffer_period { min = "1s" }
-
-  # A failed run is retried. The first retry comes early, because the agents may start before HAProxy.
-  policy {
-    retry_later_base = "5s"
-    retry_later_cap  = "5m"
-  }
 }
 
 # Writes the members to a file each time they change.
@@ -49,7 +43,6 @@ task {
   name    = "members"
   command = ["sh", "-c", "cat > /quorate/members.json"]
   condition "members" {}
-  policy { retry_later_cap = "5m" }
 }
 
 # Every ten seconds.

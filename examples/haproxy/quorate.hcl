@@ -35,9 +35,4 @@ task {
 
   # If more than 60 % of the instances disappear at once, the task waits until an operator runs it manually.
   max_change_percent = 60
-
-  # After a long device outage, the next retry is at most five minutes away.
-  policy {
-    retry_later_cap = "5m"
-  }
 }

@@ -33,9 +33,4 @@ task {
     inventory = "nomad"
     names     = ["web"]
   }
-
-  # After a long device outage, the next retry is at most five minutes away.
-  policy {
-    retry_later_cap = "5m"
-  }
 }

@@ -44,9 +44,4 @@ task {
   condition "consul-kv" {
     path = "web/active-color"
   }
-
-  # After a long device outage, the next retry is at most five minutes away.
-  policy {
-    retry_later_cap = "5m"
-  }
 }

@@ -35,11 +35,6 @@ task {
   condition "services" {
     names = ["web"]
   }
-
-  # After a long device outage, the next retry is at most five minutes away.
-  policy {
-    retry_later_cap = "5m"
-  }
 }
 
 task {
@@ -53,10 +48,6 @@ task {
 
   condition "services" {
     names = ["web"]
-  }
-
-  policy {
-    retry_later_cap = "5m"
   }
 }
 
@@ -72,9 +63,5 @@ task {
 
   module_input "outputs" {
     tasks = ["balancer"]
-  }
-
-  policy {
-    retry_later_cap = "5m"
   }
 }

@@ -10,6 +10,7 @@ from pathlib import Path
 from .isolated import check, run
 
 WORKSTATION = "10.0.0.254"
+SKIP_OPTIONS = 'while [ "$1" = -o ]; do shift 2; done\n'
 SSH = """host=${1#root@}; shift
 exec nsenter --target "$(cat "$HOME/hosts/$host.pid")" --net --mount --pid --uts --root --wd \\
     env -i -C /root HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin sh -c "$*" </dev/null
@@ -49,7 +50,8 @@ def create_network() -> None:
     """Connects the workstation to a switch, and gives it ssh, scp and the names of the hosts."""
     home = Path.home()
     (home / "hosts/disk").mkdir(parents=True)
-    for path, text in {"found/ssh": SSH, "found/scp": SCP, "hosts/systemctl": SYSTEMCTL}.items():
+    mocks = {"found/ssh": SKIP_OPTIONS + SSH, "found/scp": SKIP_OPTIONS + SCP, "hosts/systemctl": SYSTEMCTL}
+    for path, text in mocks.items():
         (home / path).write_text("#!/bin/bash\n" + text)
         (home / path).chmod(0o755)
     (home / "hosts/names").write_text("127.0.0.1 localhost\n")

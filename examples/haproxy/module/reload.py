@@ -12,11 +12,13 @@ from pathlib import Path
 
 # Must cover a reload and `hard-stop-after`.
 TIMEOUT_SECONDS = 60
+# HAProxy 2.7 and later respond to `reload` only after they have loaded the configuration.
+RESPONSE_SECONDS = 10
 
 
 def ask_master(command: str) -> str:
     with socket.socket(socket.AF_UNIX) as master:
-        master.settimeout(TIMEOUT_SECONDS)
+        master.settimeout(RESPONSE_SECONDS)
         master.connect("haproxy.sock")
         master.sendall(f"{command}\n".encode())
         master.shutdown(socket.SHUT_WR)

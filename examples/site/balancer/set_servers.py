@@ -9,7 +9,7 @@ from pathlib import Path
 
 
 def ask(command: str) -> str:
-    with socket.create_connection(("127.0.0.1", 9999)) as api:
+    with socket.create_connection(("127.0.0.1", 9999), timeout=5) as api:
         api.sendall(f"{command}\n".encode())
         return api.makefile().read()
 
