@@ -73,7 +73,8 @@ impl Fixture {
     fn new(count: usize, members: usize, capacity: usize, run_on: &RunOn, seed: usize) -> Self {
         let seed = [u8::try_from(seed % 256).unwrap_or_default(); 32];
         let specs = (0..count).map(|number| spec(number, run_on)).collect();
-        let mut tasks = Tasks::new(specs, SchedulerSettings { max_parallel: 8, run_all_on_failover: true }, seed);
+        let mut tasks =
+            Tasks::new(specs, SchedulerSettings { run_all_on_failover: true, ..SchedulerSettings::default() }, seed);
         let executor = || Executor { labels: BTreeMap::new(), capacity };
         let mut assigner = Assigner::new(id(0), executor());
         assigner.handle_members((1..members).map(|member| (id(member), executor())).collect());

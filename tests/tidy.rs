@@ -23,6 +23,7 @@ const CORE: &[(&str, &[&str])] = &[
             "access",
             "cluster",
             "definition",
+            "health",
             "hold",
             "ids",
             "resource_changes",

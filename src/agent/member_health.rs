@@ -15,8 +15,8 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::health::{
-    BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, MemberReport, PolledMember, Shortfalls,
-    StandbyReport, TaskScope,
+    BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages, PolledMember,
+    Shortfalls, StandbyReport, TaskScope,
 };
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
@@ -89,6 +89,9 @@ pub struct MemberHealth {
     /// The tasks whose requirements the agent does not meet. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<BlockedTasks>,
+    /// What the agent's latest checks could not use. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outages: Option<Outages>,
     /// The errors of failed dependency checks, by check name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "cannot_work")]
@@ -122,8 +125,14 @@ impl MemberHealth {
         let failed_checks = failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str()));
         let failures = CheckFailures::classify(failed_checks, |error| Limit::from_error(error).is_some());
         let drawbacks = breaks_ties.then(|| Drawbacks { has_slow_disk: slow_disk, ..Drawbacks::default() });
-        let eligibility =
-            (role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures, drawbacks });
+        let outages = self.outages.filter(|_| report.shortfalls.is_some());
+        let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport {
+            eligibility,
+            blocked,
+            failures,
+            drawbacks,
+            outages,
+        });
         PolledMember { eligibility, report, is_ready: !fails_readiness }
     }
 }
@@ -209,6 +218,7 @@ impl MemberHealthService {
         MemberHealth {
             eligibility: findings.eligibility(health.not_ready_reason.is_some()),
             blocked: Some(findings.blocked_tasks()),
+            outages: Some(findings.outages().clone()),
             failed_checks: failed_checks.collect_map(),
             standby: findings.standby().cloned(),
             timezone: Some(zone.name),

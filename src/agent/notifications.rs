@@ -407,7 +407,7 @@ fn out_of_sync_marker(task: &str) -> String {
 fn covered_by(entry: &Entry, tasks: &TasksSnapshot) -> Option<Kind> {
     let ClusterEvent::Task(event) = &entry.event else { return None };
     if let TaskEventKind::Ended { event: run, follows_failure: true } = &event.kind {
-        let is_quiet = Trigger::parse(&run.trigger)?.is_quiet_retry_of(tasks.specs.get(&event.task)?);
+        let is_quiet = Trigger::parse(&run.trigger)?.is_unreported_retry_of(tasks.specs.get(&event.task)?);
         return (is_quiet && run.is_failure()).then_some(Kind::Failure);
     }
     let TaskEventKind::Behind(behind) = &event.kind else { return None };

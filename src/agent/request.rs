@@ -135,6 +135,8 @@ pub struct ReloadReport {
     pub definition_diffs: BTreeMap<TaskName, DefinitionDiff>,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
+    /// The tasks whose definition in this agent's files needs a higher cluster version, each with the reason.
+    pub needs_version: BTreeMap<TaskName, String>,
 }
 
 /// The last known tasks, while there is no leader.

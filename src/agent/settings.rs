@@ -150,6 +150,8 @@ pub struct TaskSettings {
     pub run_all_on_failover: bool,
     /// Maximum number of concurrent runs.
     pub max_parallel: usize,
+    /// The number of further runs for other devices, while hung runs hold all of `max_parallel`.
+    pub spare_slots: usize,
 }
 
 /// Where and how runs execute.

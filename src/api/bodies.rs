@@ -475,6 +475,9 @@ pub struct ClusterTaskBody {
     /// leaves none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_listener_warning: Option<String>,
+    /// A warning that the current run takes far longer than the task's successful runs did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stall_warning: Option<String>,
     /// A warning that Consul has a Terraform state with the task's name, which the task did not import.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unimported_state_warning: Option<String>,
@@ -677,6 +680,9 @@ pub struct Reloaded {
     pub differs: BTreeMap<String, OpenEnum<DefinitionDiff>>,
     /// Settings that need a restart.
     pub needs_restart: Vec<String>,
+    /// Tasks whose definition in this agent's files waits for a higher cluster version, each with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub needs_version: BTreeMap<String, String>,
     /// The request ID.
     pub request_id: String,
 }

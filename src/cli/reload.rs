@@ -46,7 +46,13 @@ fn render(body: &Body) -> String {
     let differences: Vec<String> =
         body.differs.iter().map(|(task, difference)| format!("{task} ({})", difference.label())).collect();
     push_list("different from the leader's files", &differences);
-    for (task, agents) in body.waiting.iter().filter(|&(task, _)| !body.still_deleted.contains(task)) {
+    let exists = |task: &String| !body.still_deleted.contains(task);
+    for (task, reason) in body.needs_version.iter().filter(|(task, _)| exists(task)) {
+        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}"))));
+    }
+    for (task, agents) in
+        body.waiting.iter().filter(|(task, _)| exists(task) && !body.needs_version.contains_key(*task))
+    {
         let missing_note = if agents.is_empty() {
             String::new()
         } else {

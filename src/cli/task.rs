@@ -323,6 +323,7 @@ fn render_fields(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View)
         ("Warning", super::inventory::unmatched_warning(&task.unmatched_names)),
         ("Warning", task.key_conflicts.join("; ")),
         ("Warning", task.killed_listener_warning.clone().unwrap_or_default()),
+        ("Warning", task.stall_warning.clone().unwrap_or_default()),
         ("Warning", task.unimported_state_warning.clone().unwrap_or_default()),
         ("Warning", task.target_warnings.join("; ")),
         ("Warning", task.definition_warnings.join("; ")),

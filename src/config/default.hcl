@@ -36,7 +36,8 @@ data_dir = "quorate-data"
 working_dir = "sync-tasks"
 
 # The maximum number of concurrent runs. With delegated runs (see `executors`), it is the default for `capacity`.
-max_parallel = 8
+# Unless you set it, two more runs may start for other devices while hung runs hold all eight slots.
+# max_parallel = 8
 
 # For delegated runs: the maximum number of concurrent runs on this agent (1 to 64), and the labels that tasks can
 # select with `run_on`. Defaults to max_parallel and no labels. Use `quorate drain` to temporarily stop assigning runs
@@ -327,7 +328,7 @@ driver "terraform" {
 # target "fw-1" {
 #   max_parallel = 1
 #   min_interval = "0s"
-#   check        = "10.0.0.5:443"   # moves its tasks away from an agent that cannot connect. Default: no check
+#   check        = "10.0.0.5:443"   # retries its tasks when the device returns, on an agent that connects. Default: none
 # }
 
 # A recurring time window that tasks list in `only_in` or `never_in`.

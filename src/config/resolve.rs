@@ -47,6 +47,7 @@ use std::path::{Component, Path, PathBuf};
 pub(super) use buffer::api as api_buffer;
 pub(super) use executors::warn_unused_run_on;
 pub(super) use paths::check_task_overlaps;
+use quorate_core::task::SchedulerSettings;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
@@ -177,6 +178,7 @@ pub(super) fn settings(
         runs: RunSettings {
             working_dir,
             max_parallel,
+            spare_slots: if raw.max_parallel.is_some() { 0 } else { SchedulerSettings::default().spare_slots },
             executors,
             executor: executors::executor(raw, max_parallel, problems),
             logs: runs::runs(raw.runs.as_ref(), problems),
@@ -185,6 +187,7 @@ pub(super) fn settings(
     };
     for (block, spec) in raw.task.iter().flat_map(|tasks| &tasks.value.0).zip(&settings.tasks) {
         warn_undefined_providers(&block.value, spec, &settings, problems);
+        cluster::warn_pinned_version(&block.value, spec, settings.cluster.as_ref(), problems);
     }
     Some(role::strip_for_witness(raw, settings, problems))
 }

@@ -131,6 +131,8 @@ pub struct RunSettings {
     pub working_dir: PathBuf,
     /// Maximum number of parallel runs.
     pub max_parallel: u16,
+    /// The number of further runs for other devices while hung runs hold all slots. A configured limit has none.
+    pub spare_slots: usize,
     /// Which agents execute runs.
     pub executors: definition::spec::Executors,
     /// This agent's labels and capacity.

@@ -58,6 +58,17 @@ fn two_slashes_in_the_path_of_a_module_get_a_warning_with_the_form_that_works() 
 }
 
 #[test]
+fn a_task_that_needs_more_than_the_pinned_cluster_version_gets_a_warning() {
+    let repeating =
+        task("command = [\"a\"]\n drift { every = \"1m\" action = \"correct\" }\n condition \"members\" {}");
+    for (pin, waits) in [("version = 9", true), ("version = 10", false), ("", false)] {
+        let cluster = format!("high_availability {{ cluster {{ {pin} gossip {{ bind = \"127.0.0.1\" }} }} }}");
+        let warnings = format!("{:?}", good(&format!("{cluster}\n{repeating}")).metadata.warnings);
+        assert_eq!(warnings.contains("waits for cluster version 10"), waits, "{warnings}");
+    }
+}
+
+#[test]
 fn a_command_gets_a_warning_only_for_settings_without_effect() {
     let watching = "command = [\"a\"]\n condition \"services\" { names = [\"web\"] }";
     for (settings, warning) in [
@@ -66,6 +77,10 @@ fn a_command_gets_a_warning_only_for_settings_without_effect() {
         ("run_env { set { TF_CLI_ARGS = \"-refresh=false\" } }", ""),
         ("drift { every = \"1m\" action = \"correct\" }", ""),
         ("policy { retry_later_cap = \"5m\" }", ""),
+        ("policy { retry_later_cap = \"1h\" }", "needs `retry_later = true`"),
+        ("policy { retry_later_base = \"60s\" }", "needs `retry_later = true`"),
+        ("policy { retry_later_base = \"1m\" retry_later = true }", ""),
+        ("policy { retry_later_base = \"1m\" park_after = 3 }", ""),
         ("policy { retry_later_cap = \"5m\" retries = 0 }", "does not run again automatically"),
     ] {
         let warnings = good(&task(&format!("{watching}\n {settings}"))).metadata.warnings;

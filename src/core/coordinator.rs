@@ -85,6 +85,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
@@ -115,7 +116,7 @@ use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::definition::{Data, PodEndpoints, Query, QueryFault, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use crate::health::EligibilityReport;
+use crate::health::{EligibilityReport, Outages};
 use crate::registry::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
 use crate::revision::{ModuleSnapshot, RevisionAssignment, RevisionContent};
 use crate::rollout::RolloutBlocks;
@@ -281,7 +282,18 @@ impl Coordinator {
         for (member, _) in reports.iter().filter(|(_, report)| report.runs_hang()) {
             self.delegator.withdraw_hung_runs(member, &mut self.runs, &mut self.state);
         }
+        for (member, report) in reports.iter().filter(|(member, _)| **member != self.state.settings.local_id) {
+            if let Some(outages) = &report.outages {
+                self.state.tasks.handle_outages(Some(member), outages, time.moment());
+            }
+        }
         self.leadership.handle_eligibility_reports(reports, &mut self.state);
+    }
+
+    /// Handles what this agent's latest checks could not use, whether or not it is the leader.
+    pub fn handle_outages(&mut self, outages: &Outages, time: Time) {
+        self.state.time = time;
+        self.state.tasks.handle_outages(None, outages, time.moment());
     }
 
     /// Handles the outcome of the last [`Output::Propose`] in this epoch.
@@ -377,6 +389,12 @@ impl Coordinator {
     /// Returns the address of each target that has a `check` in this agent's configuration.
     pub fn target_checks(&self) -> &BTreeMap<String, String> {
         self.state.tasks.view().target_checks()
+    }
+
+    /// Returns the definitions that need a higher cluster version, each with the reason.
+    pub fn unsupported_tasks(&self, specs: &[TaskSpec]) -> BTreeMap<TaskName, String> {
+        let reason = |spec| Some(self.state.tasks.view().check_version(spec).err()?.to_string());
+        specs.iter().filter_map(|spec| Some((spec.name.clone(), reason(spec)?))).collect_map()
     }
 
     /// Starts a graceful shutdown, transferring leadership first.

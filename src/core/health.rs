@@ -29,13 +29,13 @@ use quorate_proto::identity::AgentRole;
 
 pub use self::checks::{CheckOutcome, DependencyChecks, StandbyReport};
 pub use self::dependency::Dependency;
-pub use self::eligibility::{BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport};
+pub use self::eligibility::{BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, Outages};
 pub use self::problem::{Problem, ProblemKind};
 pub use self::readiness::{EligibilityGate, ExpectedWork};
 pub use self::record::{HealthRecord, PolledMember};
 pub use self::report::{CertificateValidity, Duty, MemberReport, Observations, Shortfalls, WitnessAccess};
 pub use self::scope::TaskScope;
-pub use self::targets::{CheckedTarget, TargetChecks};
+pub use self::targets::{CheckedTarget, FailedRuns, TargetChecks, UnreachableReports};
 pub use self::verdict::HealthVerdict;
 use crate::cluster::View;
 use crate::cluster::autopilot::faults;

@@ -13,7 +13,8 @@
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`timers`] | which timers and scheduled runs are due |
-//! | [`scheduler`] | which ready task starts, and where |
+//! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
+//! | [`scheduler`], [`slots`] | which ready task starts, and where |
 //! | [`tasks`] | owns these parts, with one read-only view and one handler per kind of input |
 //!
 //! Task definitions are in `definition`, and delegated runs are in `delegation`. This module neither writes the journal
@@ -47,6 +48,7 @@ mod log_limits;
 pub mod manual;
 pub mod members;
 pub mod obstacle;
+mod outages;
 mod outbox;
 pub mod output;
 pub(crate) mod preemption;
@@ -55,6 +57,7 @@ mod run_kind;
 mod scheduler;
 pub mod seen_names;
 mod skip;
+mod slots;
 mod sources;
 pub mod speculative;
 pub(crate) mod stale_runs;
@@ -84,8 +87,7 @@ pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind};
 pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes};
 pub use report::TaskReport;
 pub use run_kind::RunKind;
-pub use scheduler::SchedulerSettings;
-pub(crate) use scheduler::definition_features;
+pub use scheduler::{SchedulerSettings, definition_features};
 pub use seen_names::{NewQueries, SeenNames, SeenNamesByQuery};
 pub use task_state::Moment;
 pub use tasks::{AdoptedRun, PendingCancellation, PreviousRunWait, TaskError, Tasks};

@@ -125,7 +125,11 @@ fn keys_needing_restart(running: &Settings, reloaded: &Settings) -> Vec<String> 
         ("consul", running.sources.consul != reloaded.sources.consul),
         ("vault", running.sources.vault != reloaded.sources.vault),
         ("run_env", running.runs.env != reloaded.runs.env),
-        ("max_parallel", running.runs.max_parallel != reloaded.runs.max_parallel),
+        (
+            "max_parallel",
+            (running.runs.max_parallel, running.runs.spare_slots)
+                != (reloaded.runs.max_parallel, reloaded.runs.spare_slots),
+        ),
         ("executors", running.runs.executors != reloaded.runs.executors),
         ("labels", running.runs.executor.labels != reloaded.runs.executor.labels),
         ("capacity", running.runs.executor.capacity != reloaded.runs.executor.capacity),

@@ -118,6 +118,7 @@ pub(super) fn for_agent(
             inventories: settings.sources.inventories,
             run_all_on_failover: settings.cluster.as_ref().is_some_and(|ha| ha.run_all_on_failover),
             max_parallel: usize::from(settings.runs.max_parallel),
+            spare_slots: settings.runs.spare_slots,
         },
         consul_witness,
         reporting: Reporting { notify: settings.reporting.notify, telemetry: settings.reporting.telemetry },

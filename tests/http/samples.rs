@@ -132,6 +132,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
                 is_repeat: false,
+                stalled_after: None,
                 attempt_error: None,
                 tickets: Vec::new(),
                 id: RunId::from_u128(9),

@@ -19,7 +19,7 @@
 //! - `devices` has tasks with ordering, a target, a window and `changes`. `deployments` compares each apply with the
 //!   reviewed plan.
 //! - `blips` has network outages, paused machines and recovery time bounds.
-//! - `unattended` has devices that fail and must become right without an operator.
+//! - `unattended` has devices that fail and must become right without an operator. In `waits`, they must do so in time.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
 //! - `eligibility` has faults that block only some tasks, and `ties` those that block none.
 //! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
@@ -71,6 +71,7 @@ mod terraform;
 mod ties;
 mod unattended;
 mod unsaved;
+mod waits;
 mod witness;
 mod world;
 
@@ -291,6 +292,25 @@ fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants()
     ] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
+    }
+}
+
+#[test]
+fn removing_the_check_the_default_backoff_or_drift_correction_keeps_a_device_waiting() {
+    type Mutation = fn(&mut quorate_core::definition::TaskSpec);
+    let defects: [(&str, Mutation); 3] = [
+        ("no check", |task| task.run.rollout.targets.clear()),
+        ("the long backoff", |task| task.run.retry_later.enabled = Some(true)),
+        ("only reported drift", |task| {
+            if task.run.skips_refresh {
+                task.run.drift.iter_mut().for_each(|drift| drift.corrects = false);
+            }
+        }),
+    ];
+    for (defect, mutate_task) in defects {
+        let scenario = Scenario { mutate_task, ..Scenario::WAITS };
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
+        assert!(find_violation(scenario.name, defect, &["catches up"], 200, run).is_some(), "{defect}: no violation");
     }
 }
 

@@ -242,7 +242,9 @@ impl EventLoop {
                     }
                 }
                 Ok(()) = queues.probes.findings.changed() => {
-                    self.publisher.set_findings(queues.probes.findings.borrow_and_update().clone());
+                    let findings = queues.probes.findings.borrow_and_update().clone();
+                    self.coordinator.handle_outages(findings.outages(), time());
+                    self.publisher.set_findings(findings);
                     self.publish();
                 }
                 Ok(()) = queues.probes.health_record.changed() => {
@@ -368,7 +370,7 @@ impl EventLoop {
             Completion::Reloaded(loaded, reply) => {
                 let inventories = loaded.as_ref().map(|(loaded, _)| loaded.inventories.clone()).unwrap_or_default();
                 let version = coordinator.registry().version();
-                if let Some((request, response)) = self.files.to_reload_request(loaded, reply, coordinator.registry()) {
+                if let Some((request, response)) = self.files.to_reload_request(loaded, reply, coordinator) {
                     let id = self.callers.add(response);
                     coordinator.handle_request(id, request, time());
                     // If the coordinator rejected the configuration, leave the inventories unchanged too.

@@ -137,7 +137,7 @@ impl Files {
         &self,
         loaded: Result<(ReloadedConfig, ModuleScans), String>,
         reply: ReloadReply,
-        task_registry: &TaskRegistry,
+        coordinator: &Coordinator,
     ) -> Option<(Request, Responder)> {
         let (ReloadedConfig { tasks, blocks, needs_restart, .. }, module_scans) = match loaded {
             Ok(loaded) => loaded,
@@ -149,14 +149,15 @@ impl Files {
         for setting in &needs_restart {
             warn!(setting, "configuration change needs a restart of the agent");
         }
-        let report = ReloadReport { needs_restart, ..ReloadReport::default() };
+        let needs_version = coordinator.unsupported_tasks(&tasks);
+        let report = ReloadReport { needs_restart, needs_version, ..ReloadReport::default() };
         if self.is_witness {
             info!("configuration reloaded; a witness has no tasks");
             send_reply(reply, Ok(report));
             return None;
         }
         let this = self.clone();
-        let mut task_registry = task_registry.clone();
+        let mut task_registry = coordinator.registry().clone();
         task_registry.set_local_specs(tasks.clone());
         let responder = move |result| match result {
             Ok(ChangeResponse::Reloaded(reload_diff)) => {

@@ -56,7 +56,7 @@ pub(super) struct Probes {
 
 impl Probes {
     /// Starts the checks. `member_health` is `None` on a witness, which runs no checks, and on a standalone agent, which
-    /// checks only its targets.
+    /// checks only its targets, and Vault after a failure.
     pub(super) fn start(
         settings: &Settings,
         peer: &PeerHandle,
@@ -85,7 +85,9 @@ impl Probes {
             target_checks: BTreeMap::new(),
         };
         let observations = SharedObservations { findings: findings_tx.clone(), record: health_record.clone(), views };
-        runtime::spawn(run_probe(TargetProbe::new(observations.clone()), requirements.clone(), findings_tx.clone()));
+        let target_probe = TargetProbe::new(runner.clone(), observations.clone());
+        runtime::spawn(run_probe(target_probe, requirements.clone(), findings_tx.clone()));
+        let vault_probe = VaultProbe::new(runner.clone(), observations);
         if let Some(member_health) = member_health {
             if prepares_providers {
                 let dir = runner.terraform.standby_dir.clone();
@@ -108,14 +110,16 @@ impl Probes {
                 MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), findings_tx.clone());
             runtime::spawn(run_probe(machine_probe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(ProcessProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
-            let vault_probe = VaultProbe::new(runner.clone(), observations);
             runtime::spawn(run_probe(vault_probe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(StorageKeyProbe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(track_newer_states(member_health.watch_files(), requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(TerraformProbe::new(runner, findings_tx.clone()), requirements, findings_tx));
         } else if settings.network.is_none() && settings.mode == Mode::Daemon {
+            let has_vault = runner.environment.resolver.vault().is_ok();
+            runtime::spawn(vault_probe.run_after_failures(requirements));
             runtime::spawn(async move {
-                if files_rx.wait_for(|files| files.iter().any(|it| !it.target_checks.is_empty())).await.is_ok() {
+                let has_checks = |files: &LocalFiles| has_vault || !files.target_checks.is_empty();
+                if files_rx.wait_for(|files| files.as_ref().is_some_and(has_checks)).await.is_ok() {
                     tracker.run(files_rx, requirements_tx, findings_tx).await;
                 }
             });

@@ -30,6 +30,10 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         }
     }
     problems.extend(drift_problem(task));
+    problems.extend(task.stall_warning.iter().map(|text| ProblemBody {
+        since: task.activity.since.clone(),
+        ..ProblemBody::warning(AttentionKind::Stalled, Subject::task(&task.name), text)
+    }));
     if task.enabled {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
         problems.extend(task.stale_sources.iter().map(|source| warning(AttentionKind::StaleSource, &source.text)));

@@ -87,6 +87,7 @@ api_enum! {
         SourceWaiting = "source-waiting",
         SourceWarning = "source-warning",
         StaleSource = "stale-source",
+        Stalled = "stalled",
         StateNotSaved = "state-not-saved",
         StateSearchDenied = "state-search-denied",
         States = "states",

@@ -93,6 +93,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         stale_sources: task.stale_sites.iter().map(Into::into).collect(),
         key_conflicts: task.conflicts.iter().map(ToString::to_string).collect(),
         killed_listener_warning: quorate_core::attempt::killed_listener_warning(&task.killed_listeners),
+        stall_warning: task.run.as_ref().and_then(|run| Some(stall_warning(task, run.stalled_after?))),
         unimported_state_warning: search_warnings.and_then(|it| it.unimported_message(&task.name)),
         missing_state_permission: search_warnings.and_then(|it| it.missing_permission.clone()),
         target_warnings: Vec::new(),
@@ -144,6 +145,18 @@ pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
         chosen: obstacle.is_intentional(),
         suggests_rollback: obstacle.suggests_rollback,
     }
+}
+
+fn stall_warning(task: &TaskReport, limit: std::time::Duration) -> String {
+    let end = task.timeout.map_or_else(
+        || "It has no `timeout`".to_owned(),
+        |timeout| format!("Its `timeout` ends it after {}", duration::show(timeout)),
+    );
+    format!(
+        "the run has taken more than {}, so its device may hang. {end}. `quorate task logs -follow {}` shows its output",
+        duration::show(limit),
+        task.name
+    )
 }
 
 fn run_body(event: &RunEvent) -> ActiveRunBody {

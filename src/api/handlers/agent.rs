@@ -52,6 +52,7 @@ pub(crate) async fn reload(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
             .collect_map(),
         differs: with_string_keys(&report.definition_diffs),
         needs_restart: report.needs_restart,
+        needs_version: report.needs_version.into_iter().map(|(task, reason)| (task.to_string(), reason)).collect_map(),
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))

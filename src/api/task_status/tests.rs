@@ -95,6 +95,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         agent: None,
         revision_number: None,
         is_repeat: facts.contains("repeat"),
+        stalled_after: None,
         attempt_error: facts.contains("retrying").then(|| "HTTP 403".to_owned()),
     });
     TaskReport {

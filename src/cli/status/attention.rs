@@ -104,6 +104,7 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
         Some(Kind::SlowDisk) => (Section::Notes, "Disk"),
         Some(Kind::SourceFailing | Kind::SourceWaiting | Kind::SourceWarning) => (Section::Notes, "Source"),
         Some(Kind::StaleSource) => (Section::Notes, "Stale"),
+        Some(Kind::Stalled) => (Section::Notes, "Stalled"),
         Some(Kind::StateNotSaved) => (Section::Notes, "State"),
         Some(Kind::States | Kind::UnusedState | Kind::UnimportedState | Kind::StateSearchDenied) => {
             (Section::Notes, "States")

@@ -109,6 +109,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         stale_sources: Vec::new(),
         key_conflicts: Vec::new(),
         killed_listener_warning: None,
+        stall_warning: None,
         unimported_state_warning: None,
         missing_state_permission: None,
         target_warnings: Vec::new(),

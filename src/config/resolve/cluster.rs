@@ -7,12 +7,15 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::{LeadershipMode, Profile};
 use quorate_cluster::version::{NEWEST, OLDEST};
+use quorate_core::definition::TaskSpec;
+use quorate_core::task::definition_features;
 
 use super::seal::{GossipEncryption, gossip_encryption};
 use super::{ConfigContext, address, at_rest, parse_choice, timing, witness};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
+use crate::raw::task::RawTask;
 use crate::read::{Read, Spanned};
 use crate::settings::{CLUSTER_NAME, FollowerRequests, GOSSIP_PORT, HighAvailability};
 use crate::span::{Format, Span};
@@ -136,6 +139,32 @@ fn version(cluster: &RawCluster, problems: &mut Diagnostics) -> u8 {
         problems.add(Diagnostic::error(message).at(&version.span, "not supported by this release").help(help));
     }
     version.value.clamp(OLDEST, NEWEST)
+}
+
+/// Warns about a task that needs a higher cluster version than the pinned one.
+pub(super) fn warn_pinned_version(
+    task: &RawTask,
+    spec: &TaskSpec,
+    cluster: Option<&HighAvailability>,
+    problems: &mut Diagnostics,
+) {
+    let Some(pinned) = cluster.map(|it| it.cluster.version) else { return };
+    let Some(feature) = definition_features(spec).max_by_key(|it| it.since()).filter(|it| it.since() > pinned) else {
+        return;
+    };
+    let message = format!(
+        "task {:?} waits for cluster version {}, which {} needs, but `version` is pinned to {pinned}",
+        spec.name.as_str(),
+        feature.since(),
+        feature.as_str()
+    );
+    let help =
+        "until you remove `version`, a new task does not run, and an edit of an existing task does not take effect";
+    let diagnostic = Diagnostic::warning(message).help(help);
+    problems.add(match &task.name {
+        Some(name) => diagnostic.at(&name.span, "waits"),
+        None => diagnostic,
+    });
 }
 
 /// Validates CTS Enterprise's `storage` block, and warns that it has no effect.

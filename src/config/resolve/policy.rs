@@ -69,13 +69,21 @@ pub(super) fn retry_later(raw: Option<&Spanned<RawPolicy>>, problems: &mut Diagn
     RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap }
 }
 
-/// Warns about a backoff for a task that is not retried later.
+/// Warns about a backoff for a task that is not retried later, or one that is stored like no backoff at all.
 pub(super) fn check_unused_backoff(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
-    let Some(raw) = task.policy.as_ref().filter(|_| !spec.retries_later()) else { return };
-    if let Some(unused_setting) = raw.value.retry_later_base.as_ref().or(raw.value.retry_later_cap.as_ref()) {
-        let diagnostic = Diagnostic::warning("this task does not run again automatically after a failure");
-        problems.add(diagnostic.at(&unused_setting.key, "never used").help("set retry_later = true"));
-    }
+    let Some(raw) = &task.policy else { return };
+    let Some(setting) = raw.value.retry_later_base.as_ref().or(raw.value.retry_later_cap.as_ref()) else { return };
+    let (message, label) = if spec.retries_quickly() {
+        (
+            "a backoff of 1m to 1h needs `retry_later = true`; without it, this task's backoff is 10s to 5m",
+            "has no effect",
+        )
+    } else if !spec.retries_later() {
+        ("this task does not run again automatically after a failure", "never used")
+    } else {
+        return;
+    };
+    problems.add(Diagnostic::warning(message).at(&setting.key, label).help("set retry_later = true"));
 }
 
 /// Returns the initial and maximum backoff. If only one is set, the other's default is adjusted to fit.

@@ -10,7 +10,7 @@ use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{BlockedTasks, Dependency, Duty, Eligibility, ExpectedWork, Observations, Shortfalls, TaskScope};
+use super::{BlockedTasks, Dependency, Duty, Eligibility, ExpectedWork, Observations, Outages, Shortfalls, TaskScope};
 use crate::ids::TaskName;
 
 /// The released log target of the check results.
@@ -81,6 +81,7 @@ pub struct DependencyChecks {
     newer_states: Arc<Vec<String>>,
     /// What this agent tells the others about devices and secrets.
     observations: Observations,
+    outages: Outages,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
     delegates_runs: bool,
     /// The standby status, or `None` if this agent does not prepare tasks in advance.
@@ -108,9 +109,11 @@ impl DependencyChecks {
         }
         if !dependencies.contains(&Dependency::Target) {
             self.observations.set_targets(Observations::default());
+            self.outages.targets.clear();
         }
         if !dependencies.contains(&Dependency::Vault) {
             self.observations.tasks_without_secret.clear();
+            self.outages.secrets.clear();
         }
         for dependency in dependencies {
             self.by_dependency.entry(*dependency).or_insert(CheckResult::Pending);
@@ -192,7 +195,24 @@ impl DependencyChecks {
             && replace(&mut self.observations.tasks_without_secret, tasks)
     }
 
+    /// Records the targets whose latest check failed.
+    pub fn observe_device_outages(&mut self, targets: BTreeSet<String>) -> bool {
+        self.by_dependency.contains_key(&Dependency::Target) && replace(&mut self.outages.targets, targets)
+    }
+
+    /// Records the tasks that fail the `vault` check, and those for which a run could not read a secret since the
+    /// previous check. The latter are listed once even if the outage is already over, so that it has an end.
+    pub fn observe_vault_outages(&mut self, mut failing: BTreeSet<TaskName>, failed_runs: &BTreeSet<TaskName>) -> bool {
+        failing.extend(failed_runs.difference(&self.outages.secrets).cloned());
+        self.by_dependency.contains_key(&Dependency::Vault) && replace(&mut self.outages.secrets, failing)
+    }
+
     // What follows from it.
+
+    /// Returns what the latest checks could not use.
+    pub fn outages(&self) -> &Outages {
+        &self.outages
+    }
 
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
     pub fn delegates_runs(&self) -> bool {

@@ -126,6 +126,16 @@ pub struct Drawbacks {
     pub has_slow_disk: bool,
 }
 
+/// What an agent's latest checks could not use, whoever is at fault. The tasks run again when it is no longer listed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outages {
+    /// The targets whose latest check failed.
+    pub targets: BTreeSet<String>,
+    /// The tasks whose secrets could not be read from Vault.
+    pub secrets: BTreeSet<TaskName>,
+}
+
 /// An agent's report of its own eligibility.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EligibilityReport {
@@ -137,6 +147,8 @@ pub struct EligibilityReport {
     pub failures: CheckFailures,
     /// What breaks a tie with another voter. `None` if the agent's release breaks no ties.
     pub drawbacks: Option<Drawbacks>,
+    /// What the agent's latest checks could not use. `None` during its first checks, or if its release does not say.
+    pub outages: Option<Outages>,
 }
 
 impl EligibilityReport {

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_cluster::collections::Sort as _;
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::eligibility::EligibilityReport;
 use super::report::{Duty, MemberReport, Observations};
+use super::targets::UnreachableReports;
 use crate::cluster::View;
 use crate::cluster::view::MemberView;
 
@@ -108,8 +109,20 @@ impl HealthRecord {
 
     /// Returns what the other live members have observed.
     pub fn peer_observations(&self, view: &View) -> Observations {
+        Observations::union(self.peer_reports(view).map(|(_, report)| report))
+    }
+
+    /// Returns the targets that other live members cannot reach.
+    pub fn unreachable_reports(&self, view: &View) -> UnreachableReports {
+        let reports = self.peer_reports(view).flat_map(|(member, report)| {
+            report.observations.unreachable_targets.iter().map(|target| (target.clone(), member.clone()))
+        });
+        reports.collect_set()
+    }
+
+    fn peer_reports<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a MemberId, &'a MemberReport)> {
         let peers = view.members.iter().filter(|member| member.is_live() && member.id != view.observer);
-        Observations::union(peers.filter_map(|member| self.report(&member.id)))
+        peers.filter_map(|member| Some((&member.id, self.report(&member.id)?)))
     }
 
     pub(super) fn report(&self, member: &MemberId) -> Option<&MemberReport> {

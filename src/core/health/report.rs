@@ -33,7 +33,7 @@ pub struct MemberReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Observations {
-    /// The targets whose latest check succeeded.
+    /// The targets whose latest check succeeded. An SSH server is listed only after a peer has reported it unreachable.
     pub reached_targets: BTreeSet<String>,
     /// The targets whose checks keep failing.
     pub unreachable_targets: BTreeSet<String>,

@@ -131,6 +131,11 @@ impl LocalConfig {
             .filter(|module_scan| module_scan.paths.get(spec.name.as_str()) == module_directory(spec).as_ref())
     }
 
+    /// Returns what a task's module directory contained when it was last read.
+    pub(super) fn latest_scan(&self, name: &str) -> Option<&ModuleScan> {
+        self.latest_scans.get(name)
+    }
+
     /// Returns the module on disk, if it cannot be used until a reload.
     pub(super) fn scan_needing_reload(&self, name: &str, task: &Task) -> Option<&ModuleScan> {
         let module_scan = self.latest_scans.get(name).filter(|module_scan| module_scan.needs_reload)?;

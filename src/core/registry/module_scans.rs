@@ -47,6 +47,12 @@ impl TaskRegistry {
         self.local_config.scan_needing_reload(name, &self.entry(name)).is_some()
     }
 
+    /// Whether the leader can still run a task's revision, whatever its module directory contains now.
+    pub fn can_run_revision(&self, name: &str) -> bool {
+        let task = self.entry(name);
+        self.local_config.latest_scan(name).is_none_or(|it| !it.differs_from(&task) || it.can_run(&task))
+    }
+
     /// Returns how a task behaves until a reload, or `None` if the module on the leader's disk needs no reload or
     /// matches the revision.
     pub fn pending_reload_behavior(&self, name: &str) -> Option<PendingReloadBehavior> {

@@ -171,10 +171,15 @@ impl TaskRecord {
         self.enabled_at.max(self.schedule.as_ref().map(|schedule| schedule.since))
     }
 
+    /// Whether this definition from the configuration files has another `enabled` than the last one.
+    pub(crate) fn changes_enabled(&self, spec: &TaskSpec) -> bool {
+        !matches!(&self.origin, TaskOrigin::Files { enabled, .. } if *enabled == spec.enabled)
+    }
+
     /// Records that the task uses this definition from the configuration files. If the configured `enabled` changed, it
     /// overrides the flag that was set at runtime.
     pub(crate) fn update_from_config(&mut self, spec: &TaskSpec) {
-        if !matches!(&self.origin, TaskOrigin::Files { enabled, .. } if *enabled == spec.enabled) {
+        if self.changes_enabled(spec) {
             self.enabled = None;
             self.enabled_at = None;
             self.schedule = None;

@@ -183,6 +183,12 @@ impl Targets {
         })
     }
 
+    /// Returns when the `min_interval` of all of a run's targets has elapsed, unless it already has.
+    pub fn cooldown_until(&self, run: RunId, limits: &BTreeMap<String, Target>, now: Duration) -> Option<Duration> {
+        let targets = self.held.get(&run).into_iter().flatten();
+        targets.filter_map(|name| self.usage.get(name)?.cooldown_until(*limits.get(name)?, now)).max()
+    }
+
     /// Has all targets reevaluated, because their limits changed.
     pub fn handle_limits_changed(&mut self) {
         self.changed.extend(self.usage.keys().cloned());

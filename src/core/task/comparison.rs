@@ -101,7 +101,7 @@ impl SyncCheck<'_> {
 
     /// Returns the reason that a task must run regardless of its desired state, if any.
     fn forced_run_reason(self, task_state: &TaskState) -> Option<SyncDifference> {
-        if task_state.must_correct_drift() {
+        if task_state.must_correct_drift() || task_state.has_stalled_repeat() {
             Some(SyncDifference::Drift)
         } else if self.sources.order.must_run(task_state.name()) {
             Some(SyncDifference::Chain)

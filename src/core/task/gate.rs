@@ -76,8 +76,7 @@ impl Gate<'_> {
             && until.mono > at.mono
             && self.scheduler.is_leader()
         {
-            let text =
-                format!("the task is parked: its last {} runs failed", task_state.history.consecutive_failures());
+            let text = format!("the task is parked: its last {} runs failed", task_state.failures_toward_parking());
             obstacles.push(ObstacleKind::Parked.until(until.wall, text));
         }
         obstacles.extend(self.sources.missing_input(task_state));

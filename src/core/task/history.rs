@@ -213,11 +213,16 @@ impl History {
         self.is_dirty = true;
     }
 
-    /// Records a successful repeat, which has no event. Like a check that finds no drift, it leaves only its time.
+    /// Records a successful repeat, which has no event and leaves only its time.
     pub(super) fn record_repeat(&mut self, run: RunId, basis: AttemptBasis, at: DateTime<Local>) {
         self.saved.last_success.fingerprint = basis.fingerprint;
         self.saved.attempts.latest.end_run();
         self.confirm_applied(basis);
+        self.record_no_drift(run, at);
+    }
+
+    /// Restarts the drift interval, as a check that finds no drift does.
+    pub(super) fn record_no_drift(&mut self, run: RunId, at: DateTime<Local>) {
         self.record_drift(DriftState::after_check(None, Ok(None), run, at));
     }
 
@@ -306,12 +311,9 @@ impl History {
         true
     }
 
-    /// Counts the failed runs since the last successful one in the stored events, excluding canceled and interrupted
-    /// runs.
-    pub(super) fn consecutive_failures(&self) -> u32 {
-        let since_success = self.saved.events.iter().take_while(|event| !event.is_success());
-        let failures = since_success.filter(|event| event.is_failure()).count();
-        u32::try_from(failures).unwrap_or(u32::MAX)
+    /// Returns the stored events since the last successful run, latest first.
+    pub(super) fn since_success(&self) -> impl Iterator<Item = &RunEvent> {
+        self.saved.events.iter().take_while(|event| !event.is_success())
     }
 
     /// Records a skipped run. The previous run's inputs and plan remain valid.
@@ -508,10 +510,11 @@ mod tests {
         let cut_off = RunEvent { result: RunResult::Interrupted, ..event(false) };
         assert!(history.record_once(cut_off.clone(), AttemptBasis::default()));
         assert!(!history.record_once(cut_off, AttemptBasis::default()), "it is there");
-        assert_eq!((history.status(), history.consecutive_failures()), (Status::Successful, 0));
+        let failures = |history: &History| history.since_success().filter(|event| event.is_failure()).count();
+        assert_eq!((history.status(), failures(&history)), (Status::Successful, 0));
         assert_eq!(history.latest_success_fingerprint(), None, "the task runs again");
         history.record(event(false), AttemptBasis::default());
-        assert_eq!((history.status(), history.consecutive_failures()), (Status::Errored, 1));
+        assert_eq!((history.status(), failures(&history)), (Status::Errored, 1));
         assert_eq!(history.events()[1].outcome(), "interrupted");
     }
 

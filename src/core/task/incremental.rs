@@ -1,7 +1,7 @@
 //! Decides when a run may trust the record of its device, for tasks with `changes = true` or `refresh = false`.
 //!
 //! Such a run only applies the difference, so it cannot repair a device that was reset or edited. All other runs of the
-//! task do.
+//! task do, including one that takes the place of an overdue drift correction.
 
 use quorate_proto::Epoch;
 
@@ -14,6 +14,7 @@ use crate::definition::TaskSpec;
 pub(super) fn adds_all(task_state: &TaskState) -> bool {
     let trigger = task_state.run.as_ref().map(|run| run.trigger).or(task_state.pending_trigger());
     trigger == Some(Trigger::Drift)
+        || task_state.run.as_ref().is_some_and(|run| run.corrects_drift)
         || task_state.is_requested()
         || task_state.history.attempts().has_stale_run()
         || !has_applied_revision(task_state)
@@ -29,6 +30,7 @@ pub(super) fn skips_refresh(task_state: &TaskState, epoch: Epoch) -> bool {
     let previous = history.events.iter().find(|event| !event.is_skipped);
     task_state.definition.spec.run.skips_refresh
         && is_change
+        && !run.corrects_drift
         && run.attempt.number == 0
         && !task_state.is_requested()
         && previous.is_some_and(|event| event.result == RunResult::Success && event.epoch == epoch.0)
@@ -38,12 +40,17 @@ pub(super) fn skips_refresh(task_state: &TaskState, epoch: Epoch) -> bool {
         && history.drift.as_ref().is_none_or(|drift| drift.detected.is_none() && drift.error.is_none())
 }
 
-/// Whether this run restarts the task's drift interval. A run that may have applied only a difference does not, because
-/// frequent changes would then hide drift forever.
+/// Whether this event restarts the task's drift interval. A run that may have applied only a difference does not,
+/// because frequent changes or retries would then hide drift forever.
 pub(super) fn restarts_drift_interval(task: &TaskSpec, event: &RunEvent) -> bool {
-    let is_change = |trigger: Trigger| trigger.is_condition_change() || trigger == Trigger::After;
-    let is_incremental = task.run.lists_changes || task.run.skips_refresh;
-    !(event.is_skipped || is_incremental && Trigger::parse(&event.trigger).is_some_and(is_change))
+    let is_incremental = |trigger: Trigger| match trigger {
+        Trigger::Retry => task.run.lists_changes,
+        _ if trigger.is_condition_change() || trigger == Trigger::After => {
+            task.run.lists_changes || task.run.skips_refresh
+        }
+        _ => false,
+    };
+    !(event.is_skipped || event.is_interrupted() || Trigger::parse(&event.trigger).is_some_and(is_incremental))
 }
 
 fn has_applied_revision(task_state: &TaskState) -> bool {

@@ -27,7 +27,7 @@ use crate::workspace::Workspace;
 pub enum TaskOutput {
     /// Start this attempt now, under the lease of its epoch, and report its result once to `handle_run_finished`.
     Start(StartAttempt),
-    /// Stop this drift check, because it delays another run.
+    /// Stop this drift check or stalled repeat, because it delays another run.
     Preempt(RunId),
     /// The result of `reports` has changed.
     ReportsChanged,
@@ -293,6 +293,11 @@ impl Trigger {
         self == Self::Retry && task.retries_quietly() || self == Self::Drift && task.repeats()
     }
 
+    /// Whether a failure of this task's run with this trigger sends no notification if the previous run failed too.
+    pub fn is_unreported_retry_of(self, task: &TaskSpec) -> bool {
+        self == Self::Retry && task.retries_quickly() || self.is_quiet_retry_of(task)
+    }
+
     /// Returns the name used in events, inputs and logs.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -358,8 +363,8 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome of an attempt that was stopped on request. A drift check that the leader stopped for another
-    /// run is only interrupted, so it leaves the task in sync.
+    /// Returns the outcome of an attempt that was stopped on request. A drift check or repeat that the leader stopped
+    /// for another run is only interrupted.
     pub fn from_cancellation(reason: String) -> Self {
         if reason == super::preemption::REASON { Self::Interrupted(reason) } else { Self::Cancelled(reason) }
     }

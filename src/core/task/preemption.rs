@@ -1,6 +1,7 @@
-//! Decides which drift checks are interrupted because a run needs their task, target or capacity.
+//! Decides which drift checks and repeats are interrupted for another run.
 //!
-//! A check is read-only and has no caller, so interrupting it loses nothing.
+//! A check is read-only and has no caller, so it yields whenever a run needs its task, target or capacity. A repeat may
+//! have done half of its work, so it is interrupted only if it is stalled and the next run can complete that work.
 
 use std::time::Duration;
 
@@ -8,11 +9,11 @@ use quorate_cluster::collections::Sort as _;
 
 use super::outbox::Outbox;
 use super::scheduler::Scheduler;
-use super::task_state::{BufferState, Moment, TaskState};
+use super::task_state::{BufferState, Moment, Run, TaskState};
 use super::task_states::TaskStates;
-use super::{NoExecutor, RunKind, TaskOutput, Trigger};
+use super::{NoExecutor, RunKind, TaskOutput, Trigger, slots};
 
-/// The reason with which a check is canceled. Its executor reports it back, possibly to the next leader.
+/// The reason with which a check or repeat is canceled. Its executor reports it back, possibly to the next leader.
 pub(crate) const REASON: &str = "another run is due";
 
 /// The maximum delay before an interrupted check is repeated.
@@ -32,15 +33,13 @@ pub(super) fn interrupt_blocking_checks(
     if checks.is_empty() {
         return;
     }
-    let ready =
-        std::iter::successors(task_states.next_ready(None, false), |key| task_states.next_ready(Some(*key), false));
     let mut queued: Vec<_> =
-        ready.map(|key| &task_states[key.id]).take(QUEUE_HEAD_LEN).filter(|it| !it.goes_last()).collect();
+        task_states.ready_ids().map(|id| &task_states[id]).take(QUEUE_HEAD_LEN).filter(|it| !it.goes_last()).collect();
     // A queued run needs the capacity of only one check, preferably one that is already stopping.
     checks.stable_sort_by_key(|id| !task_states[*id].run.as_ref().is_some_and(|run| run.is_preempted));
     checks.retain(|id| {
         let check = &task_states[*id];
-        let successor = queued.iter().position(|waiting| needs_capacity_of(waiting, check, scheduler, at));
+        let successor = queued.iter().position(|waiting| needs_capacity_of(waiting, check, task_states, scheduler, at));
         successor.map(|index| queued.remove(index)).is_some()
             || has_due_apply(check)
             || blocks_target(check, task_states, scheduler, at)
@@ -58,16 +57,48 @@ pub(super) fn interrupt(task_state: &mut TaskState, outbox: &mut Outbox) {
     }
 }
 
+/// Interrupts a task's stalled repeat, if the task can run again at once.
+pub(super) fn interrupt_stalled_repeat(
+    task_state: &mut TaskState,
+    scheduler: &Scheduler,
+    outbox: &mut Outbox,
+    at: Moment,
+) {
+    if !task_state.has_stalled_repeat() || !can_run_again(task_state, scheduler, at) {
+        return;
+    }
+    let is_unstopped = |run: &&mut Run| !run.is_preempted && run.cancelled_by.is_none() && run.replaced.is_none();
+    let Some(run) = task_state.run.as_deref_mut().filter(is_unstopped) else { return };
+    run.attempt.stall_check_at = scheduler.targets.cooldown_until(run.id, &scheduler.blocks.targets, at.mono);
+    if run.attempt.stall_check_at.is_none() {
+        run.is_preempted = true;
+        outbox.push(TaskOutput::Preempt(run.id));
+    }
+}
+
+/// Whether a task could start an apply as soon as its current run has exited, apart from `min_interval`.
+fn can_run_again(task_state: &TaskState, scheduler: &Scheduler, at: Moment) -> bool {
+    let spec = &task_state.definition.spec;
+    let is_buffering = task_state.pending.as_ref().is_some_and(|it| !matches!(it.buffer_state, BufferState::Due(_)));
+    task_state.definition.may_run()
+        && task_state.blocking_obstacles(RunKind::Apply).next().is_none()
+        && (!is_buffering || task_state.has_only_noise())
+        // A window may close while the process exits.
+        && task_state.next_obstacle_change.is_none_or(|change| change > at.plus(spec.grace).wall)
+        && scheduler.assigner().is_none_or(|it| it.find_for_plan(&spec.name, &spec.run.run_on, at.mono).is_ok())
+}
+
 /// Returns when to repeat a task's current check, if it was interrupted for another run.
 pub(super) fn repeat_at(task_state: &TaskState, at: Moment) -> Option<Duration> {
     let interval = task_state.definition.spec.run.drift?.every;
     task_state.run.as_ref()?.is_preempted.then(|| at.mono + interval.min(REPEAT_DELAY))
 }
 
-/// Whether a task would start an apply if its check finished now.
+/// Whether a task would start an apply if its check finished now. A change that alters no input waits for the check.
 fn has_due_apply(task_state: &TaskState) -> bool {
     let trigger = task_state.pending.as_ref().filter(|pending| pending.trigger != Trigger::DriftCheck);
     trigger.is_some_and(|pending| matches!(pending.buffer_state, BufferState::Due(_)))
+        && !task_state.has_only_noise()
         && task_state.blocking_obstacles(RunKind::Apply).next().is_none()
 }
 
@@ -79,8 +110,16 @@ fn blocks_target(check: &TaskState, task_states: &TaskStates, scheduler: &Schedu
 }
 
 /// Whether a ready task could start on the agent that executes a check, if that agent had free capacity.
-fn needs_capacity_of(waiting: &TaskState, check: &TaskState, scheduler: &Scheduler, at: Moment) -> bool {
-    let Some(assigner) = scheduler.assigner() else { return true };
+fn needs_capacity_of(
+    waiting: &TaskState,
+    check: &TaskState,
+    task_states: &TaskStates,
+    scheduler: &Scheduler,
+    at: Moment,
+) -> bool {
+    let Some(assigner) = scheduler.assigner() else {
+        return slots::would_free_slot_for(waiting, task_states, scheduler.settings, at.mono);
+    };
     let Some(executor) = &check.last_run.executor else { return false };
     matches!(waiting.no_executor_reason, Some(NoExecutor::AtCapacity(_)))
         && assigner.is_full_candidate(waiting.name(), &waiting.next_spec().run.run_on, executor, at.mono)

@@ -204,6 +204,8 @@ pub struct ActiveRun {
     pub revision_number: Option<u64>,
     /// Whether the run only [repeats](crate::definition::TaskSpec::repeats) the last successful one.
     pub is_repeat: bool,
+    /// The limit that the current attempt has exceeded, if it is stalled.
+    pub stalled_after: Option<std::time::Duration>,
     /// The error of the run's latest failed attempt, if it had one.
     pub attempt_error: Option<String>,
 }

@@ -18,7 +18,7 @@ use super::task_state::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
 use super::{
     Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, incremental,
-    skip,
+    skip, slots,
 };
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
@@ -32,13 +32,15 @@ pub struct SchedulerSettings {
     /// The maximum number of concurrent processes. A higher value lets a new leader catch up sooner, but increases the
     /// load on the machine and on external APIs. 0 is treated as 1.
     pub max_parallel: usize,
+    /// The number of further processes for other devices, while hung runs hold all of `max_parallel`.
+    pub spare_slots: usize,
     /// Whether a new leader runs every task even if nothing changed, as CTS does.
     pub run_all_on_failover: bool,
 }
 
 impl Default for SchedulerSettings {
     fn default() -> Self {
-        Self { max_parallel: 8, run_all_on_failover: false }
+        Self { max_parallel: 8, spare_slots: 2, run_all_on_failover: false }
     }
 }
 
@@ -61,7 +63,7 @@ pub(super) struct Scheduler {
 }
 
 /// Returns the features that an agent must support to read and run this definition.
-pub(crate) fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
+pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
     let features = [
         (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
         (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
@@ -159,10 +161,14 @@ impl Scheduler {
         }
     }
 
-    /// Returns the next deadline at which a waiting task may get an executor or target, and the reason.
-    pub(super) fn poll_timeout(&self, now: Duration) -> Option<(Duration, &'static str)> {
-        let executor = self.assigner.as_ref().and_then(|assigner| assigner.poll_timeout(now));
-        let executor = executor.map(|at| (at, "executor wait expired"));
+    /// Returns the next deadline at which a waiting task may get a slot, executor or target, and the reason.
+    pub(super) fn poll_timeout(&self, task_states: &TaskStates, now: Duration) -> Option<(Duration, &'static str)> {
+        let executor = match &self.assigner {
+            Some(assigner) => assigner.poll_timeout(now).map(|at| (at, "executor wait expired")),
+            None => slots::spare_slots_open_at(task_states, self.settings)
+                .filter(|at| *at > now)
+                .map(|at| (at, "spare slots open")),
+        };
         let target = self.targets.poll_timeout().map(|at| (at, "min_interval elapsed"));
         executor.into_iter().chain(target).min()
     }
@@ -183,8 +189,7 @@ impl Scheduler {
         }
         match &mut self.assigner {
             Some(assigner) => next_with_executor(assigner, task_states, at),
-            None if task_states.process_count() >= self.settings.max_parallel.max(1) => None,
-            None => task_states.next_ready(None, false).map(|ready_key| (ready_key.id, None)),
+            None => slots::next_to_start(task_states, self.settings, at.mono).map(|id| (id, None)),
         }
     }
 
@@ -245,7 +250,12 @@ impl Scheduler {
         self.targets.acquire(task_state.name(), run.id);
         let executor = executor.and_then(|member| self.assign(task_state, run.id, member));
         let run_inputs = AttemptInputs { spec: spec.clone(), inputs: inputs.clone() };
-        task_state.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
+        task_state.begin_attempt(run, basis, run_inputs, sources.version(&spec.name), at);
+        if let Some(trigger) =
+            pending.as_ref().filter(|it| it.trigger == Trigger::DriftCheck).and_then(|it| it.deferred_noise)
+        {
+            task_state.add_change(trigger, None, false, at);
+        }
         let run = task_state.run.as_ref()?;
         let instance_changes = sources.instance_changes(task_state).filter(|_| run.kind.applies()).map(Arc::new);
         // The fingerprint does not cover the lists.

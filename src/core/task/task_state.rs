@@ -5,10 +5,13 @@
 //! attempts. A task starts when it has a pending trigger and nothing blocks it.
 
 pub(super) mod behind;
+mod drift_timer;
 mod report;
 mod requests;
+mod retry;
 mod run;
 mod schedule;
+mod stall;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,17 +27,16 @@ use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::conflicts::KeyConflict;
 use super::history::{History, failure_text, stored_failure_text};
-use super::incremental::restarts_drift_interval;
 use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Inputs, Trigger, TriggerTimes};
-use super::report::{RunEvent, RunResult};
+use super::report::RunResult;
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::{Fingerprint, digest};
 use crate::definition::spec::{Buffer, Guards, TaskSpec};
-use crate::definition::{MODULE_HASH_LEN, Query, Site, retry_later};
+use crate::definition::{MODULE_HASH_LEN, Query, Site};
 use crate::revision::RevisionId;
 use crate::task::{
     AcceptedLoss, AppliedState, ChangedKind, DesiredState, Obstacle, ObstacleKind, RunId, RunKind, TaskName,
@@ -69,6 +71,8 @@ pub(super) struct PendingTrigger {
     pub(super) first_fired_at: Duration,
     /// The most significant change among the triggers.
     pub(super) change: ChangeKind,
+    /// A change that altered no input, and gets its run after this drift check.
+    pub(super) deferred_noise: Option<Trigger>,
 }
 
 /// How a change affects a buffer period.
@@ -76,7 +80,7 @@ pub(super) struct PendingTrigger {
 pub(super) enum ChangeKind {
     /// No input changed, as when a health check has new output. This delays nothing else.
     Noise,
-    /// An input changed.
+    /// An input changed, or the trigger is not a change.
     Inputs,
     /// Enough instances returned for a guard. They return one by one, and a run with the first would remove the others,
     /// so the success of an upstream task does not end the buffer period.
@@ -84,6 +88,12 @@ pub(super) enum ChangeKind {
 }
 
 impl PendingTrigger {
+    /// Creates a trigger that has been due since this time.
+    pub(super) fn due(trigger: Trigger, since: Duration) -> Self {
+        let buffer_state = BufferState::Due(since);
+        Self { trigger, buffer_state, first_fired_at: since, change: ChangeKind::Inputs, deferred_noise: None }
+    }
+
     pub(super) fn times(&self) -> TriggerTimes {
         let expires_at = match self.buffer_state {
             BufferState::Buffering { expires_at, .. } => expires_at.mono,
@@ -387,6 +397,13 @@ impl TaskState {
 
     /// Records a trigger. With `buffer`, this starts or extends a buffer period. Otherwise the task is due immediately.
     pub(super) fn add_trigger(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
+        self.merge_trigger(trigger, buffer, at);
+        if let Some(pending) = &mut self.pending {
+            pending.change = pending.change.max(ChangeKind::Inputs);
+        }
+    }
+
+    fn merge_trigger(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
         let drift_trigger = self.drift_trigger();
         if trigger != drift_trigger {
             // An apply supersedes the pending drift check or repeat, and must not be treated as one.
@@ -408,26 +425,29 @@ impl TaskState {
             }
             pending => {
                 let first_fired_at = pending.as_ref().map_or(at.mono, |pending| pending.first_fired_at);
-                *pending = Some(PendingTrigger { trigger, buffer_state, first_fired_at, change: ChangeKind::Noise });
+                *pending = Some(PendingTrigger {
+                    buffer_state,
+                    change: ChangeKind::Noise,
+                    ..PendingTrigger::due(trigger, first_fired_at)
+                });
             }
         }
     }
 
     /// Records a trigger for a change in the watched data. A change that alters no input does not extend the buffer
-    /// period of one that does, nor delay a retry or a repeat.
+    /// period of one that does, delay a retry, or displace a drift check or repeat.
     pub(super) fn add_change(&mut self, trigger: Trigger, mut buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
-        if !alters_inputs && let Some(buffer) = &mut buffer {
-            if self.pending_change() > ChangeKind::Noise {
-                return;
+        let drift_trigger = self.drift_trigger();
+        match &mut self.pending {
+            _ if alters_inputs => self.add_trigger(trigger, buffer, at),
+            Some(pending) if pending.trigger == drift_trigger => pending.deferred_noise = Some(trigger),
+            Some(pending) if pending.change > ChangeKind::Noise && buffer.is_some() => {}
+            _ => {
+                if let Some((buffer, retry)) = buffer.as_mut().zip(self.schedule.next_retry) {
+                    buffer.max = buffer.max.min(retry.mono.saturating_sub(at.mono));
+                }
+                self.merge_trigger(trigger, buffer, at);
             }
-            let next_repeat = self.schedule.next_drift_check.filter(|_| self.definition.spec.repeats());
-            for next_run in self.schedule.next_retry.map(|next| next.mono).into_iter().chain(next_repeat) {
-                buffer.max = buffer.max.min(next_run.saturating_sub(at.mono));
-            }
-        }
-        self.add_trigger(trigger, buffer, at);
-        if alters_inputs && let Some(pending) = &mut self.pending {
-            pending.change = pending.change.max(ChangeKind::Inputs);
         }
     }
 
@@ -445,18 +465,10 @@ impl TaskState {
         }
     }
 
-    /// Returns the trigger that fires when the task has been idle for the interval in its `drift` block.
-    fn drift_trigger(&self) -> Trigger {
-        if self.definition.spec.repeats() { Trigger::Drift } else { Trigger::DriftCheck }
-    }
-
     /// Handles the timers that have expired. Returns whether anything changed.
     pub(super) fn expire_timers(&mut self, now: Moment) -> bool {
         let mut changed = self.parked_until.take_if(|until| until.mono <= now.mono).is_some();
-        if self.schedule.next_drift_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
-            self.add_trigger(self.drift_trigger(), None, now);
-            changed = true;
-        }
+        changed |= self.expire_drift_timer(now);
         if self.schedule.next_retry.take_if(|next| next.mono <= now.mono).is_some() && self.may_retry() {
             self.add_trigger(Trigger::Retry, None, now);
             changed = true;
@@ -510,6 +522,7 @@ impl TaskState {
     pub(super) fn is_uneventful_repeat(&self) -> bool {
         self.run.as_ref().is_some_and(|run| {
             run.attempt.is_repeat
+                && !run.attempt.is_stalled
                 && run.cancelled_by.is_none()
                 && run.killed_listeners == self.history.killed_listeners()
         })
@@ -610,7 +623,8 @@ impl TaskState {
         });
         let run = self.run.as_ref().and_then(|run| match run.phase {
             RunPhase::BackingOff(until) => Some((until.mono, "retry")),
-            RunPhase::Started | RunPhase::Due(_) => None,
+            RunPhase::Started => run.attempt.stall_check_at.map(|at| (at, "check for a stalled run")),
+            RunPhase::Due(_) => None,
         });
         let parked = self.parked_until.map(|until| (until.mono, "parking period expired"));
         let check = self.schedule.next_drift_check.map(|next| (next, "check for drift"));
@@ -639,65 +653,20 @@ impl TaskState {
     /// Computes an idle task's next scheduled time. This happens after each run, so times that passed during the run
     /// are skipped.
     pub(super) fn update_schedule(&mut self, at: Moment) {
-        if self.is_idle() {
-            self.schedule.next_drift_check = self.schedule.next_drift_check.or_else(|| self.drift_due(at));
-            if self.schedule.next.is_none() && self.schedule.cron.is_some() {
-                self.schedule.resume(&self.history, at.wall);
-                self.schedule.find_next(at);
-            }
+        self.set_drift_timer(at);
+        if self.is_idle() && self.schedule.next.is_none() && self.schedule.cron.is_some() {
+            self.schedule.resume(&self.history, at.wall);
+            self.schedule.find_next(at);
         }
-    }
-
-    /// Computes when a failed task is retried. The time is derived from the events, so every leader gets the same
-    /// result. `is_allowed` is whether the cluster version supports this. Returns whether the time changed.
-    pub(super) fn update_retry(&mut self, is_allowed: bool, at: Moment) -> bool {
-        let previous = self.schedule.next_retry.take();
-        if is_allowed && self.may_retry() {
-            self.schedule.next_retry = previous.or_else(|| self.retry_due(at));
-        }
-        self.schedule.next_retry != previous
-    }
-
-    /// Whether the latest run failed on this member, and could be repeated now. A scheduled command waits for its next
-    /// scheduled time.
-    pub(super) fn has_failed_on(&self, member: &MemberId) -> bool {
-        self.last_run.executor.as_ref() == Some(member)
-            && self.history.latest().is_some_and(RunEvent::is_failure)
-            && self.may_retry()
-            && !self.definition.spec.runs_only_on_schedule()
-    }
-
-    /// Whether a failed task can be retried: it is idle and has no long-lived obstacle.
-    fn may_retry(&self) -> bool {
-        self.is_idle() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived)
-    }
-
-    /// Returns when to retry a task whose latest run failed. If the clock was set back, this is at most one retry delay
-    /// from now.
-    fn retry_due(&self, at: Moment) -> Option<Moment> {
-        let failed_event = self.history.latest().filter(|event| event.is_failure())?;
-        let wait = retry_later::retry_delay(&self.definition.spec, self.history.consecutive_failures())?;
-        let due = at.plus(wait.saturating_sub((at.wall - failed_event.end_time).to_std().unwrap_or_default()));
-        Some(self.parked_until.filter(|until| until.mono > due.mono).unwrap_or(due))
     }
 
     /// Whether the task may run, and has no trigger, no run, and no run from a previous leader.
     fn is_idle(&self) -> bool {
-        self.definition.may_run() && self.previous_run_wait.is_none() && self.pending.is_none() && self.run.is_none()
+        self.is_between_runs() && self.pending.is_none()
     }
 
-    /// When the next drift check or repeat is due. If the clock was set back, this is at most one interval from now.
-    /// A check needs a successful apply to compare with. A repeat only must not undo a cancellation.
-    fn drift_due(&self, at: Moment) -> Option<Duration> {
-        let interval = self.definition.spec.run.drift?.every;
-        let is_active = match self.history.latest()?.result {
-            RunResult::Success => true,
-            RunResult::Cancelled => false,
-            _ => self.definition.spec.repeats(),
-        };
-        let idle_since = self.history.idle_since(|event| restarts_drift_interval(&self.definition.spec, event));
-        let elapsed = (at.wall - idle_since).to_std().unwrap_or_default();
-        is_active.then(|| at.mono.saturating_add(interval.saturating_sub(elapsed)))
+    fn is_between_runs(&self) -> bool {
+        self.definition.may_run() && self.previous_run_wait.is_none() && self.run.is_none()
     }
 
     /// Makes `run` the current run, and starts a new attempt with these inputs. The attempt serves all pending
@@ -708,6 +677,7 @@ impl TaskState {
         mut basis: AttemptBasis,
         inputs: AttemptInputs,
         inputs_version: u64,
+        at: Moment,
     ) {
         // The sync status does not cover `module_input` data.
         let has_same_data =
@@ -715,6 +685,10 @@ impl TaskState {
         let is_repeat = self.is_repeat(run.trigger)
             && run.attempt.number == 0
             && self.history.attempts().latest.get().is_some_and(has_same_data);
+        if run.kind == RunKind::Apply && self.is_correction_due(at) {
+            run.corrects_drift = true;
+            self.schedule.drift_after_outage = None;
+        }
         if run.kind.applies() {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             basis.follows_stale_runs = true;
@@ -734,6 +708,7 @@ impl TaskState {
         run.phase = RunPhase::Started;
         run.attempt = CurrentAttempt { number: run.attempt.number, basis, is_repeat, ..CurrentAttempt::default() };
         self.run = Some(Box::new(run));
+        self.set_stall_timer(Duration::ZERO, at);
         self.last_run.inherited_run_inputs = None;
         self.schedule.next_drift_check = None;
         self.schedule.next_retry = None;
@@ -794,16 +769,5 @@ impl TaskState {
         self.history.attempts_mut().latest.end_run();
         self.park(at);
         error
-    }
-
-    /// Parks the task after too many failed runs in a row, for twice as long each time.
-    fn park(&mut self, at: Moment) {
-        let failures = self.history.consecutive_failures();
-        let park = self.definition.spec.park;
-        let park = park.filter(|park| failures >= park.after.max(1));
-        self.parked_until = park.map(|park| {
-            let doublings = (failures - park.after.max(1)).min(16);
-            at.plus(park.base.saturating_mul(1 << doublings).min(park.cap))
-        });
     }
 }

@@ -311,7 +311,17 @@ impl TaskStates {
 
     /// The number of processes that count against `max_parallel`.
     pub(super) fn process_count(&self) -> usize {
-        self.indexes.running_count
+        self.indexes.processes.len()
+    }
+
+    /// Returns the tasks that have such a process, each with the start of its attempt, oldest first.
+    pub(super) fn processes(&self) -> impl Iterator<Item = (Duration, &TaskState)> {
+        self.indexes.processes.iter().map(|(started_at, id)| (*started_at, &self[*id]))
+    }
+
+    /// Returns the ready tasks in the order in which they start.
+    pub(super) fn ready_ids(&self) -> impl Iterator<Item = TaskStateId> {
+        self.indexes.ready_queue.iter().map(|key| key.id)
     }
 
     pub(super) fn next_timer(&self) -> Option<Timer> {
@@ -459,7 +469,8 @@ impl IndexMut<TaskStateId> for TaskStates {
 struct IndexKeys {
     run: Option<RunId>,
     run_kind: Option<RunKind>,
-    uses_capacity: bool,
+    /// When the attempt started, if it uses capacity.
+    process: Option<Duration>,
     has_one_off: bool,
     is_hidden: bool,
     timer: Option<Timer>,
@@ -471,10 +482,11 @@ struct IndexKeys {
 impl IndexKeys {
     fn from_state(id: TaskStateId, task_state: &TaskState) -> Self {
         let is_uninterrupted = !task_state.history.latest().is_some_and(RunEvent::is_interrupted);
+        let process = task_state.run.as_ref().filter(|_| task_state.is_started() && !task_state.is_speculative());
         Self {
             run: task_state.run.as_ref().map(|run| run.id),
             run_kind: task_state.run.as_ref().map(|run| run.kind),
-            uses_capacity: task_state.is_started() && !task_state.is_speculative(),
+            process: process.map(|run| run.attempt.basis.inputs_taken_at.unwrap_or_default()),
             has_one_off: task_state.one_off_run().is_some(),
             is_hidden: task_state.definition.is_hidden(),
             timer: task_state.deadlines().min(),
@@ -501,7 +513,7 @@ impl IndexKeys {
 #[derive(Debug, Default)]
 struct Indexes {
     runs: BTreeMap<RunId, TaskStateId>,
-    running_count: usize,
+    processes: BTreeSet<(Duration, TaskStateId)>,
     drift_checks: BTreeSet<TaskStateId>,
     one_off_tasks: BTreeSet<TaskStateId>,
     hidden_tasks: BTreeSet<TaskStateId>,
@@ -515,7 +527,7 @@ struct Indexes {
 impl Indexes {
     fn add(&mut self, id: TaskStateId, keys: IndexKeys) {
         self.runs.extend(keys.run.map(|run| (run, id)));
-        self.running_count += usize::from(keys.uses_capacity);
+        self.processes.extend(keys.process.map(|started_at| (started_at, id)));
         self.drift_checks.extend((keys.run_kind == Some(RunKind::DriftCheck)).then_some(id));
         self.one_off_tasks.extend(keys.has_one_off.then_some(id));
         self.hidden_tasks.extend(keys.is_hidden.then_some(id));
@@ -528,7 +540,9 @@ impl Indexes {
     }
 
     fn remove(&mut self, id: TaskStateId, keys: IndexKeys) {
-        self.running_count -= usize::from(keys.uses_capacity);
+        if let Some(started_at) = keys.process {
+            self.processes.remove(&(started_at, id));
+        }
         self.drift_checks.remove(&id);
         self.one_off_tasks.remove(&id);
         self.hidden_tasks.remove(&id);

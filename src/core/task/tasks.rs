@@ -28,7 +28,7 @@ mod wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_proto::Epoch;
+use quorate_proto::{Epoch, MemberId};
 
 use self::completion::AttemptCompletion;
 use self::definitions::DefinitionHandler;
@@ -47,6 +47,7 @@ use self::wait::WaitHandler;
 use super::comparison::SyncCheck;
 use super::holds::{AffectedTasks, Holds};
 use super::manual::ManualRun;
+use super::outages::OutageTracker;
 use super::outbox::Outbox;
 use super::report::{RunEvent, RunResult, TaskReport};
 use super::scheduler::Scheduler;
@@ -59,6 +60,7 @@ use super::{
 };
 use crate::cluster::ClusterVersion;
 use crate::definition::{Fingerprint, TaskSpec};
+use crate::health::Outages;
 use crate::hold::Hold;
 use crate::rollout::{DependencyProgress, Effect, RolloutBlocks};
 use crate::rules::{Rule, Rules};
@@ -97,6 +99,7 @@ pub struct Tasks {
     outbox: Outbox,
     rules: Rules,
     timers: Timers,
+    outages: OutageTracker,
     /// The ticket of the latest request.
     last_ticket: u64,
 }
@@ -113,6 +116,7 @@ impl Tasks {
             scheduler: Scheduler::new(settings, seed),
             outbox: Outbox::default(),
             timers: Timers::default(),
+            outages: OutageTracker::default(),
             last_ticket: 0,
         };
         tasks.definitions().define_all(specs);
@@ -242,10 +246,20 @@ impl Tasks {
         }
     }
 
+    /// Handles what the latest checks of a member could not use. `None` is this agent, whether or not it is the leader.
+    pub(crate) fn handle_outages(&mut self, member: Option<&MemberId>, outages: &Outages, at: Moment) {
+        // Other members matter only if they execute runs.
+        let is_relevant = member.is_none() || self.scheduler.assigner.is_some();
+        if is_relevant && self.outages.record(member, outages, at.mono) && self.scheduler.is_leader() {
+            self.task_states.request_scheduling();
+        }
+    }
+
     /// Starts a leadership term. Every enabled task runs once, unless nothing it depends on has changed.
     pub fn handle_lease(&mut self, epoch: Epoch, unfinished_runs: Vec<PreviousRunWait>, at: Moment) {
         self.clear_lease_state();
         self.scheduler.lease = Some(epoch);
+        self.outages.begin_term(at.mono);
         // Tickets must be unique across leaders.
         self.last_ticket = self.last_ticket.max(epoch.0.wrapping_shl(32));
         self.failover().begin(unfinished_runs, at);
@@ -397,6 +411,7 @@ impl Tasks {
             holds: &self.holds,
             scheduler: &mut self.scheduler,
             timers: &mut self.timers,
+            outages: &mut self.outages,
             outbox: &mut self.outbox,
             rules: self.rules,
         }
@@ -407,9 +422,10 @@ impl Tasks {
         if !self.scheduler.is_leader() {
             return None;
         }
-        let capacity = self.scheduler.poll_timeout(self.timers.last_checked_at()?.mono);
+        let capacity = self.scheduler.poll_timeout(&self.task_states, self.timers.last_checked_at()?.mono);
         let order = self.sources.order.poll_timeout().map(|at| (at, "chain ordering timer"));
-        [self.timers.poll_timeout(&self.task_states), capacity, order].into_iter().flatten().min()
+        let outages = self.outages.poll_timeout().map(|at| (at, "end of an outage"));
+        [self.timers.poll_timeout(&self.task_states), capacity, order, outages].into_iter().flatten().min()
     }
 
     /// The next output.

@@ -20,6 +20,7 @@ use super::sources::Sources;
 use super::task_state::{CLOCK_STEP_MAX, Moment, TaskState};
 use super::task_states::TaskStates;
 use super::{Level, Trigger, skip};
+use crate::definition::duration;
 
 /// How often the wall clock is checked while a scheduled run is pending. Monotonic timers do not detect clock changes.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -76,6 +77,13 @@ impl Timers {
                 changed = true;
             }
             changed |= task_state.expire_timers(at);
+            if task_state.expire_stall_timer(at) {
+                let run = task_state.run.as_ref().map(|run| run.id);
+                let text =
+                    format!("run is stalled: it has taken more than {}", duration::show(task_state.stall_limit()));
+                outbox.log(Level::Warn, task_state.name(), run, text);
+                changed = true;
+            }
             if let Some(tick) = task_state.schedule.next.take_if(|next| *next <= at.wall) {
                 handle_tick(task_state, tick, sync_check.sources, scheduler, outbox, at);
                 changed = true;

@@ -94,6 +94,7 @@ fn report() -> TaskReport {
         ],
         run: Some(ActiveRun {
             is_repeat: false,
+            stalled_after: None,
             attempt_error: None,
             id: RunId::from_u128(0),
             start_time: time,

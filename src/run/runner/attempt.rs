@@ -12,7 +12,8 @@ use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::Work;
-use quorate_core::task::{Outcome, RunKind, StartAttempt};
+use quorate_core::task::report::RunResult;
+use quorate_core::task::{ObstacleKind, Outcome, RunKind, StartAttempt};
 use quorate_guardian::Spawn;
 use tracing::{debug, info};
 
@@ -184,6 +185,10 @@ impl<'a> Attempt<'a> {
             run.log_message(&format!("revision {id}"));
         }
         let result = self.journal_and_execute(run, known_fingerprint.is_none() && is_hashed).await;
+        let (outcome, _) = result.outcome.result();
+        if ObstacleKind::Target.blocks(start.kind) && (outcome.is_failure() || outcome == RunResult::Success) {
+            run.processes.record_on_targets(&start.spec.run.rollout.targets, outcome.is_failure());
+        }
         // A new revision's modules and provider versions are only known after `init`, so hash again.
         let known_fingerprint = if is_hashed && revision == Some(None) {
             Some(Box::pin(hasher.fingerprint()).await)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_cluster::{Lease, Now, RunSuccess};
 use quorate_core::definition::spec::Limits;
+use quorate_core::health::FailedRuns;
 use quorate_core::task::RunId;
 use quorate_guardian::{
     Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, SpawnRejection, Stream, TerminatedProcess,
@@ -116,6 +117,8 @@ pub struct Processes {
     pub prepared_successes: watch::Sender<BTreeSet<RunId>>,
     /// The number of attempts that have failed on this agent.
     pub failed_attempts: AtomicU64,
+    /// The results of the attempts on each target.
+    failed_runs: Mutex<FailedRuns>,
     /// The channels that route guardian events to runs.
     subscribers: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
@@ -130,8 +133,19 @@ impl Processes {
             pending_successes: watch::Sender::default(),
             prepared_successes: watch::Sender::default(),
             failed_attempts: AtomicU64::default(),
+            failed_runs: Mutex::default(),
             subscribers: Mutex::default(),
         }
+    }
+
+    /// Records the result of an attempt that started a process on these targets.
+    pub(super) fn record_on_targets(&self, targets: &BTreeSet<String>, has_failed: bool) {
+        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner).record(targets, has_failed);
+    }
+
+    /// Returns the targets on which an attempt has failed since the last call, after the previous one had not.
+    pub fn take_newly_failing_targets(&self) -> BTreeSet<String> {
+        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner).take_new()
     }
 
     /// Gives the guardian the message that reports this attempt's success if the agent dies, replacing that of an

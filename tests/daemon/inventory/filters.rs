@@ -57,7 +57,8 @@ fn a_pinned_cluster_stores_no_filter_and_applies_it_once_the_pin_is_removed() {
         let agent = sandbox.start(&pinned(&filtered, 7));
         until("the task waits", || {
             let body = agent.get("/v1/cluster/tasks").map_or(Value::Null, |it| it.json::<Value>());
-            body["tasks"][0]["obstacles"][0]["name"] == "cluster-version"
+            body["tasks"][0]["obstacles"][0]["name"]
+                == if first_version == 6 { "cluster-version" } else { "files-wait" }
         });
         agent.stop();
         let files = fs::read_dir(sandbox.path("quorate-data")).unwrap();

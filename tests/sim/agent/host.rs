@@ -613,7 +613,10 @@ impl World {
                 }
                 world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
                 let has_devices = world.scenario.has_devices();
-                if world.scenario.has_guarded() || world.scenario.is_unattended() || has_devices {
+                if world.scenario.has_waits() {
+                    let data = Arc::new(world.waits.data());
+                    world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
+                } else if world.scenario.has_guarded() || world.scenario.is_unattended() || has_devices {
                     let data = Arc::new(if has_devices { world.devices.data() } else { world.guarded.data() });
                     world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
                 }

@@ -8,7 +8,7 @@ use quorate_core::cluster::{DiskFault, View};
 use quorate_core::definition::TaskSpec;
 use quorate_core::health::{
     BlockedTasks, CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, Drawbacks,
-    EligibilityReport, HealthRecord, HealthVerdict, MemberReport, PolledMember, TargetChecks, TaskScope,
+    EligibilityReport, FailedRuns, HealthRecord, HealthVerdict, MemberReport, PolledMember, TargetChecks, TaskScope,
 };
 use quorate_core::records::HEALTH;
 use quorate_proto::Epoch;
@@ -27,6 +27,7 @@ const AT_LIMIT: &str = "too many connections";
 pub(super) struct Probes {
     checks: DependencyChecks,
     targets: TargetChecks,
+    pub(super) failed_runs: FailedRuns,
     verdict: HealthVerdict,
     record: Arc<HealthRecord>,
     /// The epoch in which this process loaded the record as the leader.
@@ -40,6 +41,7 @@ impl Probes {
         Self {
             checks: DependencyChecks::new(delegates_runs),
             targets: TargetChecks::default(),
+            failed_runs: FailedRuns::default(),
             verdict: HealthVerdict::new(view, AgentRole::Agent),
             record: Arc::default(),
             record_epoch: None,
@@ -99,7 +101,9 @@ impl World {
         }
         let probes = &mut self.process(life).unwrap().probes;
         probes.verdict.set_findings(&probes.checks);
+        let outages = probes.checks.outages().clone();
         self.update_verdict(life);
+        self.with_coordinator(life, |coordinator, time| coordinator.handle_outages(&outages, time));
     }
 
     fn check_consul(&self, life: ProcessId, tasks: &[TaskSpec]) -> CheckOutcome {
@@ -128,13 +132,21 @@ impl World {
 
     fn check_device(&mut self, life: ProcessId) -> CheckOutcome {
         let error = self.is_missing(life.host, Missing::Route).then_some("no route to host");
-        let target = (SWITCH.to_owned(), "10.0.1.1:443".to_owned());
+        let port = if self.scenario.has_waits() && self.waits.is_ssh { 22 } else { 443 };
+        let target = (SWITCH.to_owned(), format!("10.0.1.1:{port}"));
+        let now = self.time(life.host).now.mono;
         let process = self.process(life).unwrap();
-        let Probes { checks, targets, record, .. } = &mut process.probes;
+        let (Probes { checks, targets, record, failed_runs, .. }, view) = (&mut process.probes, process.cluster.view());
         targets.require(&[&target].into());
-        targets.record(&target, error, &record.peer_observations(process.cluster.view()));
+        let due = targets.begin_round(&failed_runs.take_new(), &record.unreachable_reports(view), now);
+        for address in &due {
+            targets.record(address, error, &record.peer_observations(view));
+        }
         checks.observe_targets(targets.observations());
-        targets.outcome([(&PUSH.into(), &[target].into())].into_iter())
+        checks.observe_device_outages(targets.outages());
+        let outcome = targets.outcome([(&PUSH.into(), &[target].into())].into_iter());
+        self.stats.add("connections", u64::from(!due.is_empty()));
+        outcome
     }
 
     /// Derives the verdict and the readiness again. Call it when one of their inputs has changed.
@@ -202,6 +214,7 @@ impl World {
             drawbacks: (self.scenario.defect != Some(Defect::NoTieIsBroken))
                 .then(|| Drawbacks { has_slow_disk: view.has_slow_disk, ..Drawbacks::default() }),
             failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
+            outages: verdict.local_report().shortfalls.as_ref().map(|_| checks.outages().clone()),
         };
         let report = MemberReport::clone(verdict.local_report());
         Some(PolledMember { eligibility: Some(eligibility), report, is_ready: *is_ready })

@@ -188,7 +188,7 @@ impl World {
             process.lease.filter(|lease| lease.epoch() == start.epoch && start.epoch > process.guardian.stopped_until)
         };
         if let Some(by) = cancelled_by.clone() {
-            return self.end_attempt(life, run, Outcome::Cancelled(by));
+            return self.end_attempt(life, run, Outcome::from_cancellation(by));
         }
         if !lease.is_some_and(|lease| lease.is_live(margin, now)) {
             return self.end_attempt(life, run, Outcome::Interrupted("no lease".to_owned()));
@@ -225,6 +225,7 @@ impl World {
             self.rng.exponential(120 * MS)
         };
         let duration = self.machines.push_duration.filter(|_| start.task == PUSH).unwrap_or(duration);
+        let duration = self.waits.duration(&start).unwrap_or(duration);
         let apply = ([MODULE, RENAMED].contains(&start.task.as_str()) && start.kind.applies()).then(Apply::default);
         let (number, ignores_sigint) = (self.number(), self.rng.percent(60));
         let deadline = start.spec.timeout.map(|timeout| self.now + SimTime::try_from(timeout.as_micros()).unwrap());
@@ -299,6 +300,8 @@ impl World {
         let is_done = child.apply.as_ref().map_or((now >= child.ends_at).then_some(true), Apply::result);
         // Only first attempts fail spontaneously, so that each trigger leads to a success.
         let may_fail = child.start.attempt == 0 && child.apply.is_none() && child.start.task != SITE;
+        // A default retry has only one attempt.
+        let may_fail = may_fail && !self.scenario.has_waits();
         match is_done {
             Some(succeeded) => {
                 let succeeded = succeeded && !(may_fail && self.rng.percent(8));
@@ -318,6 +321,7 @@ impl World {
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
         let (exit_outcome, result) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
+            _ if self.scenario.has_waits() => (self.finish_waiting_task(&start), None),
             REVIEWED if start.kind != RunKind::Inspect => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
             SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),
@@ -342,6 +346,12 @@ impl World {
             }
             return self.release(life);
         };
+        if status.is_some() {
+            process
+                .probes
+                .failed_runs
+                .record(&start.spec.run.rollout.targets, matches!(exit_outcome, Outcome::Failure(_)));
+        }
         let attempt = process.attempts.get_mut(&start.run).unwrap();
         attempt.result = result.filter(|_| kill_at.is_none());
         let cancelled = attempt.cancelled_by.clone().filter(|_| kill_at.is_some());
@@ -349,7 +359,7 @@ impl World {
             self.checks.note_success(&start, self.scenario.loses_no_result());
         }
         let outcome = match (cancelled, kill_at, status) {
-            (Some(by), ..) => Outcome::Cancelled(by),
+            (Some(by), ..) => Outcome::from_cancellation(by),
             (_, None, _) => exit_outcome,
             _ if timed_out => Outcome::TimedOut("it took too long".to_owned()),
             (.., Some(status)) if start.is_success_after_stop(status, self.rules) => Outcome::Success,

@@ -214,6 +214,9 @@ impl Scenario {
     /// The tasks and devices from `unattended`.
     pub(super) const UNATTENDED: Self = Self { name: "agent-unattended", ..Self::MIXED };
     const UNATTENDED_DELEGATED: Self = Self { name: "agent-unattended-delegated", ..Self::DELEGATED };
+    /// The tasks and faults from `waits`.
+    pub(super) const WAITS: Self = Self { name: "agent-unattended-waits", faults: &[], ..Self::MIXED };
+    const WAITS_DELEGATED: Self = Self { name: "agent-unattended-waits-delegated", delegates: true, ..Self::WAITS };
     /// The tasks from `pools`, with site outages.
     pub(super) const POOLS: Self = Self {
         name: "agent-pools",
@@ -267,6 +270,8 @@ impl Scenario {
         Self::POOLS_DELEGATED,
         Self::UNATTENDED,
         Self::UNATTENDED_DELEGATED,
+        Self::WAITS,
+        Self::WAITS_DELEGATED,
         Self::BLIPS,
         Self::BLIPS_DELEGATED,
         Self::BACKENDS,
@@ -361,6 +366,10 @@ impl Scenario {
         self.name.starts_with(Self::UNATTENDED.name)
     }
 
+    pub(super) fn has_waits(&self) -> bool {
+        self.name.starts_with(Self::WAITS.name)
+    }
+
     pub(super) fn has_blips(&self) -> bool {
         self.name.starts_with(Self::BLIPS.name)
     }
@@ -380,6 +389,8 @@ impl Scenario {
             &["leaders passed over", "new shortfalls", "tolerated shortfalls", "tolerated losses"]
         } else if self.checks_health() {
             &["rollouts", "tolerated losses"]
+        } else if self.has_waits() {
+            &["device outages", "ssh outages", "hung repeats", "busy tasks"]
         } else if self.is_unattended() {
             &["later retries", "quiet repeats"]
         } else if self.has_edits() {
@@ -457,7 +468,7 @@ impl Scenario {
     }
 
     pub(super) fn has_outages(&self) -> bool {
-        self.name == Self::OUTAGES.name || self.checks_health()
+        self.name == Self::OUTAGES.name || self.checks_health() || self.has_waits()
     }
 
     pub(super) fn checks_health(&self) -> bool {
@@ -530,8 +541,13 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         return site.into_iter().collect();
     }
     if scenario.name == Scenario::ADVICE.name || scenario.is_unattended() {
-        let mut files =
-            if scenario.is_unattended() { super::unattended::tasks() } else { super::advice::tasks(host.site.edition) };
+        let mut files = if scenario.has_waits() {
+            super::waits::tasks()
+        } else if scenario.is_unattended() {
+            super::unattended::tasks()
+        } else {
+            super::advice::tasks(host.site.edition)
+        };
         files.iter_mut().for_each(scenario.mutate_task);
         return files;
     }

@@ -137,7 +137,7 @@ impl World {
         Outcome::Success
     }
 
-    fn task_report(&self, task: &str) -> Option<&TaskReport> {
+    pub(super) fn task_report(&self, task: &str) -> Option<&TaskReport> {
         let snapshot = self.hosts[self.leader()?.host].process.as_ref()?.snapshot.as_ref()?;
         snapshot.tasks.get(task).map(AsRef::as_ref)
     }

@@ -33,6 +33,7 @@ use super::successes::Success;
 use super::sync::Resources;
 use super::unattended::Unattended;
 use super::unsaved::Unsaved;
+use super::waits::Waits;
 use super::witness::Witness;
 use crate::event_queue::EventQueue;
 use crate::leadership::clock::SimTime;
@@ -96,6 +97,7 @@ pub(super) struct World {
     pub(super) deployments: Deployments,
     pub(super) setup: Setup,
     pub(super) unattended: Unattended,
+    pub(super) waits: Waits,
     pub(super) unsaved: Unsaved,
     pub(super) pushes: Pushes,
     /// The module task's name in the configuration files.
@@ -157,6 +159,7 @@ impl World {
             deployments: Deployments::default(),
             setup: Setup::from_seed(seed),
             unattended: Unattended::default(),
+            waits: Waits::for_seed(seed),
             unsaved: Unsaved::default(),
             pushes: Pushes::default(),
             module: MODULE,
@@ -189,6 +192,9 @@ impl World {
         }
         if self.scenario.has_blips() {
             return self.play_blips();
+        }
+        if self.scenario.has_waits() {
+            return self.play_waits();
         }
         if self.scenario.is_unattended() {
             return self.play_unattended();

@@ -15,7 +15,8 @@ use quorate_core::task::TaskName;
 use quorate_run::runner::Runner;
 use quorate_source::vault;
 use quorate_terraform::template::{self, Lookup, RenderError, TextLocation};
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::dependencies::block_dependent_tasks;
 use super::observations::SharedObservations;
@@ -47,6 +48,42 @@ impl VaultProbe {
     pub(super) fn new(runner: Arc<Runner>, observations: SharedObservations) -> Self {
         let probe = vault::Probe::default();
         Self { runner, probe, observations, compared_tasks: BTreeSet::new(), failures: BTreeMap::new() }
+    }
+
+    /// Runs the check on a single agent, which has no use for its result unless a task is waiting for a secret.
+    pub(super) async fn run_after_failures(mut self, mut requirements: watch::Receiver<Arc<Requirements>>) {
+        while let Ok(current) = requirements.wait_for(|it| it.has(Dependency::Vault)).await.map(|it| it.clone()) {
+            if self.tasks_with_failed_template(&current).is_empty() {
+                self.publish_outages(&CheckOutcome::default(), &BTreeSet::new());
+            } else {
+                self.check(&current).await;
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    fn tasks_with_failed_template(&self, requirements: &Requirements) -> BTreeSet<TaskName> {
+        let resolver = &self.runner.environment.resolver;
+        requirements.task_names_where(|task| task.vault_templates.iter().any(|(_, text)| resolver.has_failed(text)))
+    }
+
+    fn publish_outages(&self, result: &CheckOutcome, failed_runs: &BTreeSet<TaskName>) {
+        let failing = result.blocked.as_executor.clone();
+        self.observations.findings.send_if_modified(|findings| findings.observe_vault_outages(failing, failed_runs));
+    }
+
+    async fn check_secrets(&mut self, requirements: &Requirements) -> CheckOutcome {
+        let mut result = match self.check_permissions(requirements).await {
+            Ok(result) => result,
+            Err(reason) => return block_dependent_tasks(self.dependency(), reason, requirements),
+        };
+        self.retry_templates(requirements, &result.blocked.as_executor).await;
+        let tasks = requirements
+            .task_names_where(|task| task.vault_templates.iter().any(|(_, text)| self.failures.contains_key(text)));
+        result.blocked.as_executor.extend(tasks.iter().cloned());
+        result.failure = result.failure.or_else(|| Some(self.failures.values().next()?.reason.clone()));
+        self.observations.findings.send_if_modified(|findings| findings.observe_missing_secrets(tasks));
+        result
     }
 
     /// Checks access to each secret. An `Err` affects every task that uses Vault.
@@ -101,16 +138,9 @@ impl Probe for VaultProbe {
     }
 
     async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
-        let mut result = match self.check_permissions(requirements).await {
-            Ok(result) => result,
-            Err(reason) => return block_dependent_tasks(self.dependency(), reason, requirements),
-        };
-        self.retry_templates(requirements, &result.blocked.as_executor).await;
-        let tasks = requirements
-            .task_names_where(|task| task.vault_templates.iter().any(|(_, text)| self.failures.contains_key(text)));
-        result.blocked.as_executor.extend(tasks.iter().cloned());
-        result.failure = result.failure.or_else(|| Some(self.failures.values().next()?.reason.clone()));
-        self.observations.findings.send_if_modified(|findings| findings.observe_missing_secrets(tasks));
+        let failed_runs = self.tasks_with_failed_template(requirements);
+        let result = self.check_secrets(requirements).await;
+        self.publish_outages(&result, &failed_runs);
         result
     }
 

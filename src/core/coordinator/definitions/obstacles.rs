@@ -5,6 +5,7 @@ use chrono::DateTime;
 use super::migration;
 use crate::coordinator::desired;
 use crate::coordinator::state::State;
+use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::registry::{Adoption, PendingReloadBehavior, Task};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
@@ -22,11 +23,13 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .tasks
         .definitions()
         .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
+    let mut unsupported = unsupported_change(name, &task, state);
+    let waits_for_version = unsupported.take_if(|it| it.kind == ObstacleKind::FilesWait);
     for (kind, obstacle) in [
-        (ObstacleKind::ClusterVersion, unsupported_change(name, &task, state)),
+        (ObstacleKind::ClusterVersion, unsupported),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),
-        (ObstacleKind::FilesWait, pending_change_obstacle(name, &task, state)),
+        (ObstacleKind::FilesWait, pending_change_obstacle(name, &task, state).or(waits_for_version)),
     ] {
         match obstacle {
             Some(obstacle) => state.tasks.obstacles().set_obstacle(name, obstacle),
@@ -65,10 +68,33 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
 }
 
 /// Returns the obstacle for a pending change that needs a higher cluster version, unless the revision already has it.
+/// The current revision keeps running, unless the change also restricts its runs or replaces a module that it needs.
 fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
     let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
-    state.tasks.view().check_version(&task.desired()?.spec).ok()?;
-    Some(ObstacleKind::ClusterVersion.self_clearing(state.tasks.view().check_version(spec).err()?.to_string()))
+    let current = task.desired()?;
+    state.tasks.view().check_version(&current.spec).ok()?;
+    let reason = state.tasks.view().check_version(spec).err()?;
+    Some(
+        if task.record.changes_enabled(spec)
+            || !has_same_restrictions(spec, &current.spec)
+            || !state.registry.can_run_revision(name)
+        {
+            ObstacleKind::ClusterVersion.self_clearing(reason.to_string())
+        } else {
+            let text = format!(
+                "runs use revision {}, because the edit in the configuration files waits: {reason}",
+                current.number
+            );
+            ObstacleKind::FilesWait.self_clearing(text)
+        },
+    )
+}
+
+/// Whether two definitions have the same settings that can keep a change from being applied.
+fn has_same_restrictions(a: &TaskSpec, b: &TaskSpec) -> bool {
+    let (x, y) = (&a.run.rollout, &b.run.rollout);
+    (&a.run.review, a.guards) == (&b.run.review, b.guards)
+        && (&x.only_in, &x.never_in, &x.targets, &x.after) == (&y.only_in, &y.never_in, &y.targets, &y.after)
 }
 
 /// Returns the obstacle for a task whose latest revision failed validation while an earlier one remains in use.

@@ -131,3 +131,15 @@ fn passing(dependencies: &[Dependency], delegates_runs: bool, scope: TaskScope) 
 fn failure(task: &str) -> CheckOutcome {
     CheckOutcome::blocking_runs("it failed".to_owned(), [task.into()].into())
 }
+
+#[test]
+fn a_vault_outage_that_only_a_run_noticed_has_an_end() {
+    let mut checks = DependencyChecks::new(false);
+    checks.require(&[Dependency::Vault].into());
+    let (task, none) = (BTreeSet::from(["t".into()]), BTreeSet::new());
+    let rounds = [(&none, &task, true), (&none, &none, false), (&task, &task, true), (&none, &task, false)];
+    for (failing, failed_runs, is_listed) in rounds {
+        checks.observe_vault_outages(failing.clone(), failed_runs);
+        assert_eq!(checks.outages().secrets == task, is_listed);
+    }
+}

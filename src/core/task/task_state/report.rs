@@ -3,13 +3,15 @@
 use quorate_cluster::collections::Sort as _;
 
 use super::{BufferState, Run, RunPhase, TaskState};
-use crate::definition::retry_later;
 use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
 use crate::task::{Obstacle, ObstacleKind, RunKind};
+
+const QUEUED: &str = "waiting for another run to finish. To keep one device from using all of `max_parallel`, give its \
+                      tasks a `target`";
 
 impl TaskState {
     /// Builds the task's status report.
@@ -67,6 +69,7 @@ impl TaskState {
             input_changes: run.input_changes.clone(),
             revision_number: run.attempt.revision_number,
             is_repeat: run.attempt.is_repeat,
+            stalled_after: self.is_stalled().then(|| self.stall_limit()),
             attempt_error: run.errors.last().map(|error| truncate_error(error.clone(), ERROR_MAX)),
             agent: self.last_run.executor.clone(),
         })
@@ -98,7 +101,7 @@ impl TaskState {
             (None, Some(BufferState::Buffering { expires_at, .. })) => {
                 BufferPeriod.until(expires_at.wall, "the task is collecting changes during its buffer period")
             }
-            _ => return self.ready_since().map(|_| Queued.self_clearing("waiting for another run to finish")),
+            _ => return self.ready_since().map(|_| Queued.self_clearing(QUEUED)),
         })
     }
 
@@ -241,7 +244,7 @@ impl TaskState {
 
     /// Whether a failed task is retried automatically when the cluster resumes or its window opens.
     fn retries_after_wait(&self) -> bool {
-        !self.forceable_obstacles().is_empty()
-            && retry_later::retry_delay(&self.definition.spec, self.history.consecutive_failures()).is_some()
+        let spec = &self.definition.spec;
+        !self.forceable_obstacles().is_empty() && (spec.retries_later() || spec.repeats())
     }
 }

@@ -38,8 +38,10 @@ pub(in crate::task) struct Run {
     pub(in crate::task) killed_listeners: Vec<String>,
     /// The caller that canceled the run.
     pub(in crate::task) cancelled_by: Option<String>,
-    /// Whether the run is a drift check that is being interrupted for another run.
+    /// Whether the run is a drift check or a stalled repeat that is being interrupted for another run.
     pub(in crate::task) is_preempted: bool,
+    /// Whether the run takes the place of an overdue drift check or repeat.
+    pub(in crate::task) corrects_drift: bool,
     pub(in crate::task) approval: ApprovalUse,
     /// Set if a reload made the run obsolete, so that the current attempt is not retried.
     pub(in crate::task) replaced: Option<ReplacedByReload>,
@@ -78,6 +80,9 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) basis: AttemptBasis,
     /// Whether the attempt [repeats](crate::definition::TaskSpec::repeats) the last success, with the same inputs.
     pub(in crate::task) is_repeat: bool,
+    /// When the attempt [stalls](super::stall). For a stalled repeat, when its targets allow another run.
+    pub(in crate::task) stall_check_at: Option<Duration>,
+    pub(in crate::task) is_stalled: bool,
     /// When the process exited. Set while the result is being replicated to a majority.
     pub(in crate::task) exited_at: Option<DateTime<Local>>,
     pub(in crate::task) executor: Option<MemberId>,
@@ -114,6 +119,7 @@ impl Run {
             killed_listeners: Vec::new(),
             cancelled_by: None,
             is_preempted: false,
+            corrects_drift: false,
             replaced: None,
             warning: None,
             phase: RunPhase::Started,

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local, TimeDelta, TimeZone, Utc};
 
+use super::drift_timer::DriftAfterOutage;
 use super::{Moment, Run};
 use crate::definition::cron::Cron;
-use crate::task::Trigger;
 use crate::task::history::History;
+use crate::task::{RunId, Trigger};
 
 /// A backward wall-clock step larger than this is a correction, not a repeated hour (as in Vixie cron).
 pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
 
 /// A task's upcoming time-based runs. They are computed only while the task is idle.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::task) struct Schedule {
     pub(super) cron: Option<Cron>,
     /// The next scheduled time.
@@ -24,11 +25,16 @@ pub(in crate::task) struct Schedule {
     pub(in crate::task) next_drift_check: Option<Duration>,
     /// When the task runs again after a failed run.
     pub(in crate::task) next_retry: Option<Moment>,
+    /// The newest run when one of the task's devices last became reachable again.
+    pub(super) last_run_in_device_outage: Option<RunId>,
+    /// The newest run when the task's secrets last became readable again.
+    pub(super) last_run_in_vault_outage: Option<RunId>,
+    pub(super) drift_after_outage: Option<DriftAfterOutage>,
 }
 
 impl Schedule {
     pub(super) fn new(cron: Option<Cron>) -> Self {
-        Self { cron, next: None, last_tick: None, next_drift_check: None, next_retry: None }
+        Self { cron, ..Self::default() }
     }
 
     /// Sets the schedule.
@@ -45,9 +51,7 @@ impl Schedule {
 
     /// Clears the upcoming times until they are recomputed.
     pub(in crate::task) fn clear(&mut self) {
-        self.next = None;
-        self.next_drift_check = None;
-        self.next_retry = None;
+        *self = Self { cron: self.cron.take(), last_tick: self.last_tick, ..Self::default() };
     }
 
     /// The last scheduled time at or before this time, within about eight years.

@@ -9,10 +9,13 @@ use crate::definition::spec::Buffer;
 use crate::resource_changes::ResourceChanges;
 use crate::rollout::{Effect, RolloutOrder};
 use crate::task::drift::DriftState;
+use crate::task::incremental::restarts_drift_interval;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::task_state::{ApprovalUse, Moment, ReplacedByReload, Run, RunPhase, TaskState};
+use crate::task::task_state::{
+    ApprovalUse, ChangeKind, Moment, PendingTrigger, ReplacedByReload, Run, RunPhase, TaskState,
+};
 use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, preemption};
 
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
@@ -69,11 +72,12 @@ impl AttemptCompletion<'_> {
             }
             outcome if is_drift_check => self.finish_drift_check(outcome),
             Outcome::Success if self.task_state.is_uneventful_repeat() => self.finish_repeat(),
-            Outcome::Success | Outcome::Drifted(_) => {
-                self.finish_succeeded(RunResult::Success, "run succeeded".to_owned());
-            }
+            Outcome::Success | Outcome::Drifted(_) => self.finish_applied(),
             Outcome::Planned(text) => self.finish_planned(text),
             Outcome::Unchanged => self.finish_skipped(),
+            Outcome::Interrupted(_) if self.task_state.run.as_ref().is_some_and(|run| run.is_preempted) => {
+                self.finish_stalled_repeat();
+            }
             Outcome::Interrupted(reason) => self.finish_interrupted(&reason),
             Outcome::Failure(cause) => self.retry_or_fail(&cause),
             Outcome::TimedOut(text) => abort_run(self.task_state, RunResult::TimedOut, &text, self.outbox, self.at),
@@ -103,6 +107,16 @@ impl AttemptCompletion<'_> {
             (Outcome::Interrupted(_) | Outcome::Cancelled(_) | Outcome::TimedOut(_), Some(cancel_message)) => {
                 Outcome::Cancelled(cancel_message)
             }
+        }
+    }
+
+    /// Finishes a run that applied its inputs. One that corrected drift restarts the interval, whatever its trigger.
+    fn finish_applied(&mut self) {
+        let has_corrected = self.task_state.run.as_ref().is_some_and(|run| run.corrects_drift);
+        self.finish_succeeded(RunResult::Success, "run succeeded".to_owned());
+        let TaskState { history, definition, .. } = &mut *self.task_state;
+        if has_corrected && history.latest().is_some_and(|event| !restarts_drift_interval(&definition.spec, event)) {
+            history.record_no_drift(self.run, self.at.wall);
         }
     }
 
@@ -195,11 +209,22 @@ impl AttemptCompletion<'_> {
         self.log(Level::Warn, format!("run interrupted: {reason}"));
     }
 
+    /// Finishes a repeat that was interrupted because it stalled. The next run takes its place ahead of all tasks that
+    /// have waited for its target.
+    fn finish_stalled_repeat(&mut self) {
+        let started_at = self.task_state.run.as_ref().and_then(|run| run.attempt.basis.inputs_taken_at);
+        self.finish_interrupted("the repeat was stalled, so the command runs again");
+        if let Some(pending) = self.task_state.pending.as_mut().filter(|it| it.change != ChangeKind::GuardRelease) {
+            *pending = PendingTrigger::due(pending.trigger, started_at.unwrap_or(self.at.mono));
+        }
+    }
+
     /// Schedules a retry after a failed attempt, or fails the run.
     fn retry_or_fail(&mut self, cause: &str) {
         let task_state = &mut *self.task_state;
         let at = self.at;
         let retry = task_state.definition.spec.retry;
+        let retries = task_state.retries_per_run();
         let may_run = task_state.definition.may_run();
         let Some(run) = &mut task_state.run else { return };
         run.errors.push(cause.to_owned());
@@ -208,7 +233,7 @@ impl AttemptCompletion<'_> {
             run.approval = ApprovalUse::Failed { exit_code: run.attempt.exit_code };
         }
         let may_continue = self.scheduler.lease == Some(run.epoch) && may_run && run.replaced.is_none();
-        if may_continue && !self.is_held && !run.is_stopped_by_warning() && run.attempt.number < retry.retries {
+        if may_continue && !self.is_held && !run.is_stopped_by_warning() && run.attempt.number < retries {
             let wait = self.scheduler.backoff(retry, run.attempt.number);
             run.phase = RunPhase::BackingOff(at.plus(wait));
             run.attempt.number += 1;
@@ -319,6 +344,7 @@ pub(super) fn abort_run(task_state: &mut TaskState, result: RunResult, error: &s
 /// Finishes a drift check, and stores the drift that it detected or its error.
 fn end_drift_check(task_state: &mut TaskState, check_result: Result<Option<String>, String>, at: Moment) {
     let Some(run) = task_state.run.take() else { return };
+    task_state.record_drift_check(run.attempt.basis.inputs_taken_at, check_result.is_err(), at);
     let mut state = DriftState::after_check(task_state.history.saved().drift.as_ref(), check_result, run.id, at.wall);
     if let Some(drift) = state.detected.as_mut().filter(|drift| drift.run == run.id) {
         drift.resources = run.resources.map(ResourceChanges::into_stored);

@@ -20,9 +20,7 @@ use crate::task::outbox::Outbox;
 use crate::task::report::RunEvent;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
-use crate::task::task_state::{
-    BufferState, ChangeKind, CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, TaskState,
-};
+use crate::task::task_state::{CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, TaskState};
 use crate::task::task_states::TaskStates;
 use crate::task::{AcceptedLoss, Level, RunId, SavedHistory, TaskName, TaskOutput, Trigger};
 
@@ -187,13 +185,11 @@ impl FailoverHandler<'_> {
             task_state.last_run.inherited_run_inputs = inputs_hash;
         }
         if has_pending_request {
-            task_state.pending = Some(PendingTrigger {
-                trigger: Trigger::Request,
-                first_fired_at: at.mono,
-                buffer_state: BufferState::Due(at.mono),
-                change: ChangeKind::Noise,
-            });
+            task_state.pending = Some(PendingTrigger::due(Trigger::Request, at.mono));
         }
+        // The start of a later attempt is unknown.
+        let elapsed = (at.wall - started_at).to_std().ok().filter(|_| attempt == 0);
+        task_state.set_stall_timer(elapsed.unwrap_or_default(), at);
         task_state.last_run.executor = Some(executor.clone());
         let text = format!("run continues on {executor} under epoch {epoch}");
         self.outbox.log(Level::Info, &task, Some(run), text);

@@ -24,6 +24,8 @@ impl ObstacleHandler<'_> {
         if let Some(run) = &mut task_state.run {
             run.warning = holds.iter().rfind(|hold| hold.run == Some(run.id)).map(|hold| hold.reason);
         }
+        // A lost apply has another backoff.
+        task_state.schedule.next_retry = None;
         if is_released {
             task_state.repeat_failed_run(at);
         }

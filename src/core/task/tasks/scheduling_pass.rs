@@ -10,6 +10,7 @@ use crate::rules::Rules;
 use crate::task::comparison::SyncCheck;
 use crate::task::gate::{self, Gate};
 use crate::task::holds::Holds;
+use crate::task::outages::{Outage, OutageTracker};
 use crate::task::outbox::Outbox;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
@@ -25,6 +26,7 @@ pub(super) struct SchedulingPass<'a> {
     pub(super) holds: &'a Holds,
     pub(super) scheduler: &'a mut Scheduler,
     pub(super) timers: &'a mut Timers,
+    pub(super) outages: &'a mut OutageTracker,
     pub(super) outbox: &'a mut Outbox,
     pub(super) rules: Rules,
 }
@@ -34,6 +36,7 @@ impl SchedulingPass<'_> {
     pub(super) fn run(mut self, at: Moment) {
         let mut changed = self.task_states.take_pass_request();
         changed |= !self.update_chain_inputs(at).is_empty();
+        changed |= self.resume_after_outages(at);
         let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
         changed |= self.timers.advance(self.task_states, sync_check, self.scheduler, self.outbox, at);
         let mut affected = self.task_states.take_dirty();
@@ -58,6 +61,44 @@ impl SchedulingPass<'_> {
         if changed {
             self.outbox.signal_changed();
         }
+    }
+
+    /// Makes the retries, drift checks and repeats due that an ended outage affects. Returns whether one has ended.
+    fn resume_after_outages(&mut self, at: Moment) -> bool {
+        if !self.scheduler.is_leader() || self.scheduler.only_one_offs {
+            return false;
+        }
+        let ended = self.outages.take_ended(at.mono);
+        if ended.is_empty() {
+            return false;
+        }
+        let may_retry = self.may_retry();
+        for id in self.task_states.ids() {
+            let spec = &self.task_states[id].definition.spec;
+            let has_device = spec.run.rollout.targets.iter().any(|it| ended.contains(&Outage::Device(it.clone())));
+            let has_secrets = ended.contains(&Outage::Vault(spec.name.clone()));
+            if !has_device && !has_secrets {
+                continue;
+            }
+            let task_state = &mut self.task_states[id];
+            if has_device {
+                task_state.retry_after_device_outage(at);
+            }
+            if has_secrets {
+                task_state.retry_after_vault_outage(at);
+            }
+            if has_device || task_state.history.saved().drift.as_ref().is_some_and(|check| check.error.is_some()) {
+                task_state.check_drift_after_outage(at);
+            }
+            task_state.update_retry(may_retry, self.holds.for_task(task_state.name()), at);
+            task_state.update_schedule(at);
+        }
+        true
+    }
+
+    /// Whether the cluster version allows the trigger `retry`. A member on an older version rejects such a run.
+    fn may_retry(&self) -> bool {
+        self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater)
     }
 
     /// Starts tasks until the scheduler selects no more. Returns whether it selected any.
@@ -174,8 +215,7 @@ impl SchedulingPass<'_> {
     /// Recomputes a task's timers and emits its pending outputs. Returns whether its report changed.
     fn reschedule_and_report(&mut self, id: TaskStateId, at: Moment) -> bool {
         let is_leader = self.scheduler.is_leader();
-        // A member on an older version rejects a run with an unknown trigger.
-        let may_retry = self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater);
+        let may_retry = self.may_retry();
         self.task_states.update(id, |task_state| {
             if task_state.ready_since().is_none() {
                 task_state.no_executor_reason = None;
@@ -183,7 +223,8 @@ impl SchedulingPass<'_> {
             let mut changed = self.outbox.log_obstacle(task_state);
             if is_leader && !self.scheduler.only_one_offs {
                 let previous_tick = task_state.schedule.next;
-                changed |= task_state.update_retry(may_retry, at);
+                preemption::interrupt_stalled_repeat(task_state, self.scheduler, self.outbox, at);
+                changed |= task_state.update_retry(may_retry, self.holds.for_task(task_state.name()), at);
                 task_state.update_schedule(at);
                 changed |= task_state.schedule.next != previous_tick;
             }

@@ -27,7 +27,7 @@ fn watching() -> TaskSpec {
 
 #[test]
 fn a_failed_module_runs_again_less_and_less_often_until_it_succeeds() {
-    let mut world = failed(watching());
+    let mut world = failed(with(Some(true), watching()));
     for minutes in [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0] {
         assert_eq!(world.report("a").next_retry, Some(world.in_seconds(minutes * 60.0)));
         world.pass(minutes * 60.0 - 1.0);
@@ -157,13 +157,14 @@ fn a_failed_command_needs_attention_from_its_failure_until_a_retry_succeeds() {
     let mut world = World::idle_leader(vec![on_members("a", None)]);
     world.members(&["b"]);
     fail_run(&mut world);
-    for minutes in [1.0, 2.0, 4.0, 8.0] {
+    for seconds in [10.0, 20.0, 40.0, 80.0] {
         assert!(needs_attention(&world) && world.report("a").next_retry.is_some());
-        world.pass(minutes * 60.0);
-        assert!(needs_attention(&world) && !world.starts.is_empty());
-        fail_run(&mut world);
+        world.pass(seconds);
+        assert!(needs_attention(&world));
+        let start = world.started();
+        world.fail(&start, "the device is away");
     }
-    world.pass(16.0 * 60.0);
+    world.pass(160.0);
     world.succeed();
     assert_eq!(world.notifications, ["failed", "in-sync"]);
 }
@@ -180,4 +181,90 @@ fn a_failed_command_waits_for_a_pause_and_still_accepts_a_request() {
     world.tasks.obstacles().set_pause(None);
     world.pass(0.0);
     assert_eq!(world.take_starts(), ["a retry 0"]);
+}
+
+/// Fails every attempt for this long, and returns the seconds at which they started.
+fn attempts_during(world: &mut World, seconds: u64) -> Vec<u64> {
+    let mut attempts = Vec::new();
+    for second in 0..seconds {
+        while let Some(start) = world.starts.pop() {
+            attempts.push(second);
+            world.fail(&start, "the device is away");
+        }
+        world.pass(1.0);
+    }
+    attempts
+}
+
+fn attempts_in_the_first_hour(spec: TaskSpec) -> Vec<u64> {
+    let mut world = World::idle_leader(vec![spec]);
+    world.members(&["b"]);
+    attempts_during(&mut world, 3_600)
+}
+
+#[test]
+fn default_retries_come_sooner_without_more_attempts_in_the_first_hour() {
+    for spec in [on_members("a", None), module(on_members("a", None))] {
+        let quick = attempts_in_the_first_hour(spec.clone());
+        let gaps: Vec<u64> = quick[2..].windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(gaps[..7], [10, 20, 40, 80, 160, 300, 300]);
+        let mut configured = spec.clone();
+        configured.run.retry_later.enabled = Some(true);
+        let park = Park { after: 100, base: Duration::from_mins(1), cap: Duration::from_mins(1) };
+        for slow in [configured, TaskSpec { park: Some(park), ..spec }].map(attempts_in_the_first_hour) {
+            assert!(slow[3] >= 60 && slow.len() == quick.len(), "{slow:?}, {quick:?}");
+        }
+    }
+}
+
+#[test]
+fn changes_during_an_outage_do_not_lengthen_the_default_backoff() {
+    let mut world = failed(watching());
+    for member in ["b", "c", "d", "e", "f"] {
+        world.members(&[member]);
+        attempts_during(&mut world, 2);
+    }
+    assert_eq!(world.report("a").next_retry, Some(world.in_seconds(8.0)));
+}
+
+#[test]
+fn a_default_retry_that_serves_a_request_makes_all_attempts() {
+    let mut world = World::idle_leader(vec![on_members("a", None)]);
+    world.members(&["b"]);
+    fail_run(&mut world);
+    world.tasks.obstacles().set_obstacle(&"a".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));
+    world.pass(10.0);
+    world.request("a").unwrap();
+    world.tasks.obstacles().clear_obstacle("a", ObstacleKind::RenameCheck);
+    world.drain();
+    assert_eq!(attempts_during(&mut world, 9).len(), 3);
+}
+
+#[test]
+fn a_lost_apply_keeps_the_long_backoff_even_if_its_warning_is_late() {
+    let mut world = failed(watching());
+    let warning = Hold::lost_apply("a", world.events("a")[0].id, &"a1");
+    world.tasks.obstacles().set_holds("a", &[warning], world.now);
+    world.drain();
+    assert_eq!(attempts_during(&mut world, 90), [60, 80]);
+}
+
+#[test]
+fn only_retries_that_an_operator_asked_for_park_a_command() {
+    let park = Some(Park { after: 2, base: Duration::from_mins(30), cap: Duration::from_hours(1) });
+    for (enabled, is_parked) in [(None, false), (Some(true), true)] {
+        let mut spec = TaskSpec { park, ..on_members("a", None) };
+        spec.run.retry_later.enabled = enabled;
+        let mut world = World::idle_leader(vec![spec]);
+        world.members(&["b"]);
+        attempts_during(&mut world, 600);
+        world.members(&["c"]);
+        assert_eq!(world.starts.is_empty(), is_parked, "{enabled:?}");
+        if !is_parked {
+            let attempts = attempts_during(&mut world, 1_820);
+            assert!(attempts.len() == 6 && attempts[3] > 1_800, "the second failed change parks it: {attempts:?}");
+            world.members(&["d"]);
+            assert_eq!(world.take_starts(), ["a members 0"], "the retry does not park it again");
+        }
+    }
 }

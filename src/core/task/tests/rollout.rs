@@ -1,11 +1,14 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
 mod buffers;
+mod busy;
 mod incremental;
 mod order;
+mod outages;
 mod outputs;
 mod pools;
 mod repeats;
+mod stalls;
 mod wait;
 
 use super::data::{named, on_services, service};

@@ -1,0 +1,127 @@
+//! When a task whose latest run failed runs again, and when it is parked instead.
+//!
+//! The backoff is derived from the events, so every leader gets the same result. The end of an
+//! [outage](crate::task::outages) restarts it: the failures up to that moment no longer count.
+
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+
+use super::{Moment, TaskState};
+use crate::definition::retry_later::{self, FailureStreak};
+use crate::hold::{Hold, Reason};
+use crate::task::report::RunEvent;
+use crate::task::{Obstacle, RunId, RunKind, Trigger};
+
+impl TaskState {
+    /// Computes when a failed task is retried. `is_allowed` is whether the cluster version supports this. Returns whether
+    /// the time changed.
+    pub(in crate::task) fn update_retry(&mut self, is_allowed: bool, holds: &[Hold], at: Moment) -> bool {
+        let previous = self.schedule.next_retry.take();
+        if is_allowed && self.may_retry() {
+            self.schedule.next_retry = previous.or_else(|| self.retry_due(holds, at));
+        }
+        self.schedule.next_retry != previous
+    }
+
+    /// Whether the latest run failed on this member, and could be repeated now. A scheduled command waits for its next
+    /// scheduled time.
+    pub(in crate::task) fn has_failed_on(&self, member: &MemberId) -> bool {
+        self.last_run.executor.as_ref() == Some(member)
+            && self.history.latest().is_some_and(RunEvent::is_failure)
+            && self.may_retry()
+            && !self.definition.spec.runs_only_on_schedule()
+    }
+
+    /// Whether a failed task can be retried: it is idle and has no long-lived obstacle.
+    pub(super) fn may_retry(&self) -> bool {
+        self.is_idle() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived)
+    }
+
+    /// Returns how many further attempts the current run may make after its first one.
+    pub(in crate::task) fn retries_per_run(&self) -> u32 {
+        let spec = &self.definition.spec;
+        let is_retry = self.run.as_ref().is_some_and(|run| run.trigger == Trigger::Retry);
+        if is_retry && spec.retries_quickly() && !self.is_requested() { 0 } else { spec.retry.retries }
+    }
+
+    /// Ends the backoff, because one of the task's devices is reachable again.
+    pub(in crate::task) fn retry_after_device_outage(&mut self, at: Moment) {
+        self.schedule.last_run_in_device_outage = self.newest_run();
+        self.schedule.next_retry = None;
+        self.skip_backoff(at);
+    }
+
+    /// Runs the task again if it failed before it started a process, because its secrets can be read again.
+    pub(in crate::task) fn retry_after_vault_outage(&mut self, at: Moment) {
+        if self.definition.spec.runs_only_on_schedule() {
+            return;
+        }
+        self.schedule.last_run_in_vault_outage = self.newest_run();
+        self.schedule.next_retry = None;
+        if self.run.as_ref().is_some_and(|run| run.attempt.exited_at.is_none()) {
+            self.skip_backoff(at);
+        }
+    }
+
+    fn newest_run(&self) -> Option<RunId> {
+        let current = self.run.as_ref().filter(|run| run.kind == RunKind::Apply);
+        current.map(|run| run.id).or(self.history.latest().map(|event| event.id))
+    }
+
+    /// Returns when to retry a task whose latest run failed. If the clock was set back, this is at most one retry delay
+    /// from now.
+    fn retry_due(&self, holds: &[Hold], at: Moment) -> Option<Moment> {
+        let failed_event = self.history.latest().filter(|event| event.is_failure())?;
+        let has_lost_apply = holds.iter().any(|it| it.reason == Reason::LostApply && it.run == Some(failed_event.id));
+        let failures = FailureStreak { has_lost_apply, ..self.failures_since_outage() };
+        let wait = if self.failed_in_vault_outage(failed_event) {
+            Duration::ZERO
+        } else {
+            let backoff = retry_later::retry_delay(&self.definition.spec, failures)?;
+            if failures.runs == 0 { Duration::ZERO } else { backoff }
+        };
+        let due = at.plus(wait.saturating_sub((at.wall - failed_event.end_time).to_std().unwrap_or_default()));
+        Some(self.parked_until.filter(|until| until.mono > due.mono).unwrap_or(due))
+    }
+
+    fn failures_since_outage(&self) -> FailureStreak {
+        let is_before_end = |event: &RunEvent| {
+            Some(event.id) == self.schedule.last_run_in_device_outage || self.failed_in_vault_outage(event)
+        };
+        let events = self.history.since_success().take_while(|event| !is_before_end(event));
+        let (mut streak, mut is_later_retry) = (FailureStreak::default(), false);
+        for event in events.filter(|event| event.is_failure()) {
+            streak.runs += 1;
+            streak.retries += u32::from(is_later_retry);
+            is_later_retry = event.has_trigger(Trigger::Retry);
+        }
+        streak
+    }
+
+    /// An event has no agent if the run's last attempt started no process.
+    fn failed_in_vault_outage(&self, event: &RunEvent) -> bool {
+        Some(event.id) == self.schedule.last_run_in_vault_outage && event.agent.is_none()
+    }
+
+    /// Counts the failed runs in a row that count toward `park_after`.
+    pub(in crate::task) fn failures_toward_parking(&self) -> u32 {
+        let failures = self.history.since_success().filter(|it| it.is_failure() && !self.is_unrequested_retry(it));
+        u32::try_from(failures.count()).unwrap_or(u32::MAX)
+    }
+
+    fn is_unrequested_retry(&self, event: &RunEvent) -> bool {
+        event.has_trigger(Trigger::Retry) && self.definition.spec.has_unrequested_retries()
+    }
+
+    /// Parks the task after too many failed runs in a row, for twice as long each time.
+    pub(super) fn park(&mut self, at: Moment) {
+        let failures = self.failures_toward_parking();
+        let counts = !self.history.latest().is_some_and(|event| self.is_unrequested_retry(event));
+        let park = self.definition.spec.park.filter(|park| counts && failures >= park.after.max(1));
+        self.parked_until = park.map(|park| {
+            let doublings = (failures - park.after.max(1)).min(16);
+            at.plus(park.base.saturating_mul(1 << doublings).min(park.cap))
+        });
+    }
+}

@@ -1,0 +1,169 @@
+//! Runs that hang: when they are stalled, which are interrupted, and which other tasks still get a slot.
+
+use super::*;
+
+fn balancer() -> TaskSpec {
+    let mut task = TaskSpec { run: at("lb", &["x"]).run, ..on_services("lb", &["web"]) };
+    task.run.drift = Some(Drift { every: Duration::from_secs(10), corrects: true });
+    task.run.lists_changes = true;
+    task
+}
+
+/// Creates a leader whose task `lb` has just started a repeat.
+fn repeating(tasks: Vec<TaskSpec>, min_interval: u64) -> World {
+    let mut world = site(tasks, min_interval);
+    world.register("a:1 b:1");
+    while world.starts.first().is_none_or(|start| start.trigger != Trigger::Drift) {
+        world.apply_all();
+        world.pass(1.0);
+    }
+    world.tasks.run(world.starts[0].run).record_started(world.now);
+    world
+}
+
+fn stalled_after(world: &World, task: &str) -> Option<u64> {
+    Some(world.report(task).run?.stalled_after?.as_secs())
+}
+
+#[test]
+fn a_run_is_stalled_after_ten_times_the_longest_success_or_after_warn_behind() {
+    let mut world = World::new(vec![without_retry(command("a"))]);
+    world.lead(1);
+    for (limit, takes, outcome) in
+        [(600, 700, failure()), (600, 2, Outcome::Success), (30, 50, Outcome::Success), (500, 501, failure())]
+    {
+        for second in 0..takes {
+            assert_eq!(stalled_after(&world, "a"), (second >= limit).then_some(limit), "after {second} s");
+            world.pass(1.0);
+        }
+        world.end("a", outcome);
+        world.request("a").unwrap();
+    }
+    assert_eq!(world.preempted, []);
+}
+
+#[test]
+fn a_stalled_repeat_is_interrupted_once_and_followed_by_a_full_recorded_run() {
+    for has_change in [false, true] {
+        let mut world = repeating(vec![balancer(), at("other", &["x"])], 0);
+        world.pass(29.0);
+        assert_eq!((world.reason("lb"), world.preempted.len()), (None, 0));
+        world.request("other").unwrap();
+        if has_change {
+            world.register("a:1 b:1 c:1");
+        }
+        world.pass(1.0);
+        assert_eq!((world.reason("lb"), world.preempted.len()), (Some("running"), 1));
+        world.end("lb", Outcome::from_cancellation(preemption::REASON.to_owned()));
+        assert_eq!(world.active(), ["lb"], "it keeps its turn on the target");
+        assert_eq!(world.starts[0].instance_changes.as_ref().unwrap().added.len(), 2 + usize::from(has_change));
+        world.pass(100.0);
+        assert_eq!((stalled_after(&world, "lb"), world.preempted.len()), (Some(30), 1));
+        world.end("lb", Outcome::Success);
+        let outcomes: Vec<_> = world.events("lb").iter().map(RunEvent::outcome).collect();
+        assert_eq!((outcomes, world.reason("lb")), (vec!["success", "interrupted", "success"], None));
+        assert!(world.notifications.is_empty());
+    }
+}
+
+#[test]
+fn a_stalled_repeat_is_not_interrupted_while_the_task_cannot_run_again() {
+    type Block = fn(&mut World, bool);
+    let blocks: [Block; 3] = [
+        |world, is_on| world.tasks.obstacles().set_pause(is_on.then(pause)),
+        |world, is_on| world.register(if is_on { "" } else { "a:1 b:1" }),
+        |world, is_on| world.enable("lb", !is_on).unwrap(),
+    ];
+    for block in blocks {
+        let guards = Guards { min_instances: Some(1), ..Guards::default() };
+        let mut world = repeating(vec![TaskSpec { guards, ..balancer() }], 0);
+        block(&mut world, true);
+        world.pass(100.0);
+        assert!(world.preempted.is_empty() && world.reason("lb").is_some());
+        block(&mut world, false);
+        world.drain();
+        assert_eq!(world.preempted.len(), 1);
+    }
+}
+
+#[test]
+fn a_stalled_repeat_is_not_interrupted_before_min_interval_or_as_its_window_closes() {
+    let mut world = repeating(vec![balancer()], 100);
+    world.pass(99.0);
+    assert_eq!(world.preempted, []);
+    world.pass(1.0);
+    assert_eq!(world.preempted.len(), 1);
+
+    let mut task = TaskSpec { grace: Duration::from_secs(30), ..balancer() };
+    task.run.rollout.only_in.insert("hourly".to_owned());
+    let mut world = repeating(vec![task], 0);
+    world.pass(100.0);
+    assert_eq!(world.preempted, []);
+    world.end("lb", Outcome::Success);
+    assert_eq!((world.events("lb").len(), world.reason("lb")), (2, None), "its duration raises the limit");
+}
+
+fn with_providers(name: &str, providers: &[&str]) -> TaskSpec {
+    let mut task = module(command(name));
+    let Work::Terraform(work) = &mut task.work else { unreachable!() };
+    work.providers = providers.iter().map(|it| (*it).to_owned()).collect();
+    task
+}
+
+fn with_program(name: &str, program: &str) -> TaskSpec {
+    TaskSpec::new(name, Work::Command { argv: vec![program.to_owned(), name.to_owned()] })
+}
+
+/// Creates a leader on which ten tasks like `hung` are ahead of the others.
+fn jammed(hung: fn(&str) -> TaskSpec, others: Vec<TaskSpec>, settings: SchedulerSettings) -> World {
+    let mut world = World::with((0..10).map(|n| hung(&format!("fw{n}"))).chain(others).collect(), settings);
+    world.lead(1);
+    world.pass(29.0);
+    assert_eq!(world.starts.len(), 8);
+    world.pass(1.0);
+    world
+}
+
+#[test]
+fn spare_slots_serve_other_devices_for_as_long_as_no_regular_run_ends() {
+    let others = vec![
+        with_providers("both", &["panos.a", "panos.b", "null"]),
+        with_providers("b1", &["panos.b", "null"]),
+        with_providers("b2", &["panos.b", "null"]),
+        with_program("script", "push"),
+        with_program("later", "announce"),
+    ];
+    let mut world = jammed(|name| with_providers(name, &["panos.a", "null"]), others, SchedulerSettings::default());
+    assert_eq!(world.active()[8..], ["b1", "script"]);
+    world.end("b1", Outcome::Success);
+    assert_eq!(world.active()[8..], ["script", "b2"]);
+    world.end("fw0", Outcome::Success);
+    world.end("script", Outcome::Success);
+    assert_eq!(world.active()[7..], ["b2"], "eight runs are left, and one of them is new");
+    assert!(world.obstacle("later", ObstacleKind::Queued).text.contains("`target`"));
+    world.pass(30.0);
+    assert_eq!(world.active()[7..], ["b2", "later"]);
+}
+
+#[test]
+fn a_configured_limit_has_no_spare_slots() {
+    for (spare_slots, runs) in [(2, 9), (0, 8)] {
+        let others = vec![with_program("same", "push"), with_program("lb", "set-pool")];
+        let settings = SchedulerSettings { spare_slots, ..SchedulerSettings::default() };
+        let mut world = jammed(|name| with_program(name, "push"), others, settings);
+        world.pass(600.0);
+        assert_eq!(world.starts.len(), runs);
+    }
+}
+
+#[test]
+fn a_drift_check_in_a_spare_slot_does_not_yield_to_a_task_that_cannot_use_it() {
+    let mut checked = with_providers("lb", &["bigip"]);
+    checked.run.drift = Some(Drift { every: Duration::from_mins(1), corrects: true });
+    let mut world = site((0..10).map(|n| with_program(&format!("fw{n}"), "push")).chain([checked]).collect(), 0);
+    for n in 0..10 {
+        world.request(&format!("fw{n}")).unwrap();
+    }
+    world.pass(70.0);
+    assert_eq!((world.starts[8].trigger, world.preempted.len()), (Trigger::DriftCheck, 0));
+}
