@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use test_support::{Consul, Site, until};
+use test_support::{Consul, Sandbox, Site, until};
 
 use crate::harness::CtsSandbox;
 use crate::vault::{Vault, template};
@@ -62,4 +62,26 @@ fn a_missing_secret_moves_leadership_only_if_another_agent_can_read_its_own() {
     }
     until("the retries succeed", || cluster()["health"]["status"] == "healthy");
     site.end();
+}
+
+#[test]
+fn a_single_agent_runs_a_task_again_when_its_secret_is_back_even_without_retries() {
+    let (vault, block) = vault();
+    let sandbox = Sandbox::new();
+    let password = template("secret/lb", "password");
+    let task = |name: &str, command: &str, more: &str| {
+        format!(
+            "task {{\n name = {name:?}\n command = [\"sh\", \"-c\", {command:?}]\n \
+             policy {{ retries = 0 retry_later = false }}\n run_env {{ set = {{ P = {password} }} }}\n {more}\n}}\n"
+        )
+    };
+    let yearly = task("backup", "true", "condition \"schedule\" { cron = \"0 0 1 1 * 2090\" }");
+    let agent = sandbox.start(&format!("{block}{}{yearly}", task("lb", "echo $P > device", "")));
+    until("the run fails", || agent.status("lb") == "errored");
+    let request = sandbox.run(&["task", "run", "-wait", &format!("-http-addr={}", agent.addr), "backup"]);
+    assert_eq!(request.status.code(), Some(11));
+    vault.put("secret/lb", &json!({"password": "restored"}));
+    until("the task succeeds", || agent.status("lb") == "successful");
+    assert_eq!(fs::read_to_string(sandbox.path("device")).unwrap(), "restored\n");
+    assert_eq!(agent.status("backup"), "errored");
 }

@@ -14,6 +14,7 @@ mod inventory;
 mod large;
 mod line_endings;
 mod many_tasks;
+mod outages;
 mod pools;
 mod process;
 mod reboot;
