@@ -1,102 +1,144 @@
-"""Trials in which the device has the fault, and no operator acts: the time from its recovery until it stays in sync."""
+"""The table of device faults: how long a device stays wrong without an operator, compared with the goal."""
 
 import argparse
-import itertools
-import json
 import statistics
-import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from ..balanced_site import HAPROXY_PORT, MODULE, TASK, Site, poll
-from ..harness import Block, attempt, run
-from .transient import DeviceWatch, obstacles
+from . import occupied, unavailable
+from .recovery import Result, Trial
+
+__all__ = ["FAULTS", "SUMMARY", "Cell", "Result", "cells", "measure", "print_table", "summary"]
+
+# The seconds in which a run must start once a check can pass, and for which other runs may delay a device.
+RETURN_GOAL, WAIT_GOAL = 30, 60
+DRIFT_INTERVAL = 30
 
 
 class Fault(NamedTuple):
     description: str
-    # The seconds for which the device refuses connections. None: it restarts without its servers instead.
-    down: float | None
-    # The seconds that are added to --limit, for the longest timer that the task may be waiting for.
-    timeout: float
+    run: Callable[[Trial], Result]
+    # The goal in seconds, for a trial without (False) or with (True) a target's `check`. Each entry is a row.
+    goals: dict[bool, int]
+    # Whether the goal is for the start of the apply, rather than for the device being in sync.
+    is_start_goal: bool = False
+    # What `Result.events` counts.
+    counted: str = ""
+
+
+def outage(length: str, seconds: int) -> Fault:
+    goals = {False: min(seconds + 15, 300), True: RETURN_GOAL}
+    return Fault(
+        f"the device is down for {length}", partial(unavailable.down, seconds=seconds), goals, True, "attempts"
+    )
 
 
 FAULTS = {
-    "down-10s": Fault("is down for 10 s", 10, 60),
-    "down-10m": Fault("is down for 10 minutes", 600, 480),
-    "reset": Fault("loses its configuration", None, 60),
+    "down-10s": outage("10 s", 10),
+    "down-15s": outage("15 s", 15),
+    "down-90s": outage("90 s", 90),
+    "down-10m": outage("10 minutes", 600),
+    "reboot": Fault(
+        "it is down for 30 s and returns empty, with hourly `drift`",
+        partial(unavailable.reboot, seconds=30),
+        {True: RETURN_GOAL},
+        is_start_goal=True,
+    ),
+    "reset": Fault(
+        "it loses its configuration, with `drift`",
+        partial(unavailable.reset, interval=DRIFT_INTERVAL),
+        {False: DRIFT_INTERVAL + RETURN_GOAL},
+        is_start_goal=True,
+    ),
+    "busy": Fault(
+        "the same with a busy task, and `refresh = false` or `changes`",
+        partial(occupied.busy, interval=DRIFT_INTERVAL),
+        {False: DRIFT_INTERVAL + WAIT_GOAL},
+    ),
+    "repeat-hung": Fault(
+        "it loses its configuration while a repeat or drift check hangs",
+        partial(occupied.hung_repeat, interval=DRIFT_INTERVAL, has_change=False),
+        {False: WAIT_GOAL},
+    ),
+    "repeat-hung-change": Fault(
+        "it needs a change while a repeat or drift check hangs",
+        partial(occupied.hung_repeat, interval=DRIFT_INTERVAL, has_change=True),
+        {False: WAIT_GOAL},
+    ),
+    "neighbor-hung": Fault(
+        "it needs a change while another device with ten tasks hangs",
+        partial(occupied.hung_neighbor, tasks=10),
+        {False: WAIT_GOAL},
+    ),
+    "ssh-limit": Fault(
+        "it needs a change after an idle minute, and limits SSH connections",
+        partial(unavailable.limited_ssh, seconds=60),
+        {True: RETURN_GOAL},
+        counted="checks",
+    ),
+    "vault-sealed": Fault(
+        "Vault is unsealed 90 s after the agent started",
+        partial(unavailable.sealed_vault, seconds=90),
+        {False: RETURN_GOAL},
+        is_start_goal=True,
+    ),
 }
-CAP: Block = {"policy": {"retry_later_cap": "5m"}}
-SETTINGS: dict[str, Block] = {"default": {}, "cap": CAP, "drift": CAP | {"drift": {"every": "1m", "action": "correct"}}}
+# The faults that `--faults devices` selects.
+SUMMARY = [name for name in FAULTS if name != "down-10s"]
 
 
 class Cell(NamedTuple):
     fault: str
+    has_check: bool
     task: str
-    settings: str
-
-
-class Result(NamedTuple):
-    # The seconds from the recovery until the device stayed in sync. None: it was still wrong at the limit.
-    delay: float | None
-    # Whether the binary accepts the settings. If not, nothing was measured.
-    is_supported: bool = True
 
 
 def cells(options: argparse.Namespace) -> list[Cell]:
-    faults = [name for name in FAULTS if name in options.faults]
-    return list(map(Cell._make, itertools.product(faults, options.tasks, SETTINGS)))
-
-
-def is_supported(task: Block, work: Path) -> bool:
-    file = work / "task.json"
-    file.write_text(json.dumps({"task": [task | {"name": TASK, "condition": {"services": {"names": ["web"]}}}]}))
-    return attempt("env", "-C", work, "quorate", "config", "check", "-config-file", file)[0]
+    rows = [(name, has_check) for name in FAULTS if name in options.faults for has_check in FAULTS[name].goals]
+    return [Cell(name, has_check, task) for name, has_check in rows for task in options.tasks]
 
 
 def measure(cell: Cell, options: argparse.Namespace, work: Path) -> Result:
-    # A refused connection fails an apply at once, so slow applies must not stretch a run's attempts over the outage.
-    site, fault = Site(work, apply_seconds=0), FAULTS[cell.fault]
-    # With `..`, the module might read files outside of itself, so a drift check would not count its `timestamp()`.
-    (work / "module/main.tf").write_text(MODULE.replace("$HOME/..", str(work)))
-    task = site.task(cell.task, options.grace)
-    if is_supported(task, work) and not is_supported(task | SETTINGS[cell.settings], work):
-        return Result(None, is_supported=False)
-    site.start_agents(task | SETTINGS[cell.settings], options.profile, "leader")
-    poll("the site is healthy", site.is_healthy)
-    if fault.down is None:
-        site.restart_device()
-    else:
-        for machine in site.machines.values():
-            machine.add_rule("output", f"tcp dport {HAPROXY_PORT} reject with tcp reset")
-        site.deregister("web-1")
-        time.sleep(fault.down)
-        for machine in site.machines.values():
-            run(*machine.enter, "nft", "flush ruleset")
-    recovered, device = time.monotonic(), DeviceWatch(site)
-    while (now := time.monotonic()) < recovered + options.limit + fault.timeout:
-        if device.right_since and now >= device.right_since + options.steady and not obstacles(site.machines["a1"]):
-            return Result(device.right_since - recovered)
-        device.until(now + 0.5)
-    return Result(None)
+    fault = FAULTS[cell.fault]
+    return fault.run(Trial(work, options, cell.task, cell.has_check, fault.goals[cell.has_check] + options.limit))
+
+
+def median(seconds: list[float]) -> str:
+    return f"{statistics.median(seconds):.0f} s" + (f" (max {max(seconds):.0f})" if seconds[1:] else "")
 
 
 def summary(trials: list[Result | None]) -> str:
     results = [result for result in trials if result]
-    if not all(result.is_supported for result in results):
-        return "not supported"
     delays = [result.delay for result in results if result.delay is not None]
-    parts = []
-    if delays:
-        parts.append(f"{statistics.median(delays):.0f} s" + (f" (max {max(delays):.0f})" if delays[1:] else ""))
     counts = {"stays wrong": len(results) - len(delays), "not measured": len(trials) - len(results)}
-    return ", ".join(parts + [f"{what} ({count})" if trials[1:] else what for what, count in counts.items() if count])
+    parts = [f"{what} ({count})" if trials[1:] else what for what, count in counts.items() if count]
+    return ", ".join([median(delays), *parts] if delays else parts)
 
 
-def print_table(results: dict[Cell, list[Result | None]], _: argparse.Namespace) -> None:
-    print("Median time from the device's recovery until HAProxy stays in sync, without an operator.\n")
-    print('| the device | task | defaults | `retry_later_cap = "5m"` | also drift correction every minute |')
-    print("|---" * (2 + len(SETTINGS)) + "|")
-    for fault, task in dict.fromkeys(cell[:2] for cell in results):
-        row = [summary(results[Cell(fault, task, settings)]) for settings in SETTINGS]
-        print("|", " | ".join([FAULTS[fault].description, task, *row]), "|")
+def misses_goal(cell: Cell, result: Result) -> bool:
+    fault = FAULTS[cell.fault]
+    seconds = result.start if fault.is_start_goal else result.delay
+    return result.delay is None or seconds is None or seconds > fault.goals[cell.has_check]
+
+
+def describe(cell: Cell, trials: list[Result | None]) -> str:
+    fault, results, parts = FAULTS[cell.fault], [result for result in trials if result], [summary(trials)]
+    if fault.is_start_goal and (starts := [result.start for result in results if result.start is not None]):
+        parts.append(f"start {median(starts)}")
+    if events := [result.events for result in results if result.events is not None]:
+        parts.append(f"{fault.counted}: {max(events)}")
+    return ", ".join(parts + ["**miss**"] * any(misses_goal(cell, result) for result in results))
+
+
+def print_table(results: dict[Cell, list[Result | None]], options: argparse.Namespace) -> None:
+    print("Median time from the recovery or the event until the device stays in sync, and until the apply starts.")
+    print(f'"Stays wrong": for {options.limit:g} s after the goal. `drift` corrects every {DRIFT_INTERVAL} s.\n')
+    print("| event | `check` | goal |", " | ".join(options.tasks), "|")
+    print("|---" * (3 + len(options.tasks)) + "|")
+    for name, has_check in dict.fromkeys(cell[:2] for cell in results):
+        fault, row = FAULTS[name], [Cell(name, has_check, task) for task in options.tasks]
+        goal = f"{'start ' * fault.is_start_goal}{fault.goals[has_check]} s"
+        texts = [describe(cell, results[cell]) for cell in row]
+        print("|", " | ".join([fault.description, "yes" if has_check else "no", goal, *texts]), "|")
