@@ -679,6 +679,7 @@ impl Coordinator {
                 TaskOutput::Preempt(run) => {
                     self.runs.cancel(run, task::preemption::REASON, None, state);
                 }
+                TaskOutput::SecretsReadable(task) => state.registry.retry(&task, &definitions::leader_info(state)),
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
                 TaskOutput::RequestCompleted { ticket, task, error } => {
                     callers::complete_run_request(ticket, &task, error, state);

@@ -236,6 +236,10 @@ impl Secrets for RunTemplateRenderer {
         self.clients.failed.contains(template)
     }
 
+    fn has_vault_error(&self, template: &str) -> bool {
+        self.clients.failed.has_vault_error(template)
+    }
+
     fn try_render<'a>(&'a self, template: &'a (TextLocation, String)) -> BoxFuture<'a, Result<(), RenderError>> {
         Box::pin(async { self.clients.render_templates(template, &self.env).await.map(drop) })
     }

@@ -21,6 +21,9 @@ pub trait Secrets: std::fmt::Debug + Send + Sync {
     /// Whether a template that uses Vault failed at startup or for a run, and has not been rendered since.
     fn has_failed(&self, template: &str) -> bool;
 
+    /// Whether that failure was a request to Vault, rather than an error in another template of the same run.
+    fn has_vault_error(&self, template: &str) -> bool;
+
     /// Renders one template, and discards its value and leases.
     fn try_render<'a>(&'a self, template: &'a (TextLocation, String)) -> BoxFuture<'a, Result<(), RenderError>>;
 

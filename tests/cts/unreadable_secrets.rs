@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use test_support::{Consul, Sandbox, Site, until};
+use test_support::{Agent, Consul, Sandbox, Site, until};
 
 use crate::harness::CtsSandbox;
 use crate::vault::{Vault, template};
@@ -64,6 +64,11 @@ fn a_missing_secret_moves_leadership_only_if_another_agent_can_read_its_own() {
     site.end();
 }
 
+fn status(agent: &Agent, task: &str) -> Value {
+    let response = agent.get(&format!("/v1/status/tasks/{task}"));
+    response.map_or(Value::Null, |it| it.json::<Value>()[task]["status"].take())
+}
+
 #[test]
 fn a_single_agent_runs_a_task_again_when_its_secret_is_back_even_without_retries() {
     let (vault, block) = vault();
@@ -77,11 +82,61 @@ fn a_single_agent_runs_a_task_again_when_its_secret_is_back_even_without_retries
     };
     let yearly = task("backup", "true", "condition \"schedule\" { cron = \"0 0 1 1 * 2090\" }");
     let agent = sandbox.start(&format!("{block}{}{yearly}", task("lb", "echo $P > device", "")));
-    until("the run fails", || agent.status("lb") == "errored");
+    until("the run fails", || status(&agent, "lb") == "errored");
     let request = sandbox.run(&["task", "run", "-wait", &format!("-http-addr={}", agent.addr), "backup"]);
     assert_eq!(request.status.code(), Some(11));
     vault.put("secret/lb", &json!({"password": "restored"}));
-    until("the task succeeds", || agent.status("lb") == "successful");
+    until("the task succeeds", || status(&agent, "lb") == "successful");
     assert_eq!(fs::read_to_string(sandbox.path("device")).unwrap(), "restored\n");
-    assert_eq!(agent.status("backup"), "errored");
+    assert_eq!(status(&agent, "backup"), "errored");
+}
+
+#[test]
+fn a_module_edit_that_a_missing_secret_rejected_takes_effect_when_the_secret_is_back() {
+    let (vault, block) = vault();
+    vault.put("secret/lb", &json!({"password": "first"}));
+    let sandbox = Sandbox::new();
+    let write_module = |edition: &str| {
+        let command = format!("echo {edition} > {}", sandbox.path("device").display());
+        let resource =
+            format!("triggers_replace = {edition:?}\n provisioner \"local-exec\" {{ command = {command:?} }}");
+        sandbox.file(
+            "m/main.tf",
+            format!("variable \"services\" {{}}\nresource \"terraform_data\" \"x\" {{\n {resource}\n}}\n"),
+        );
+    };
+    let has_edition = |edition: &str| fs::read_to_string(sandbox.path("device")).is_ok_and(|it| it.trim() == edition);
+    write_module("old");
+    let password = template("secret/lb", "password");
+    let agent = sandbox.start(&format!(
+        "{block}task {{\n name = \"t\"\n module = \"./m\"\n run_env {{ set = {{ P = {password} }} }}\n}}\n"
+    ));
+    until("the first run", || status(&agent, "t") == "successful");
+    vault.put("secret/lb", &json!({"user": "admin"}));
+    write_module("new");
+    sandbox.run(&["task", "run", "-wait", &format!("-http-addr={}", agent.addr), "t"]);
+    let tasks = || agent.get("/v1/cluster/tasks").unwrap().json::<Value>().to_string();
+    until("the edit is rejected", || tasks().contains("revision-rejected"));
+    vault.put("secret/lb", &json!({"password": "second"}));
+    // Otherwise, the leader would retry the revision after two minutes.
+    test_support::within(std::time::Duration::from_secs(90), "the edit is applied", || has_edition("new"));
+}
+
+#[test]
+fn an_error_in_another_template_is_no_vault_outage() {
+    let (vault, block) = vault();
+    vault.put("secret/lb", &json!({"password": "readable"}));
+    let (sandbox, password) = (Sandbox::new(), template("secret/lb", "password"));
+    let task = |name: &str, set: &str| {
+        format!("task {{\n name = {name:?}\n command = [\"true\"]\n run_env {{ set = {{ {set} }} }}\n}}\n")
+    };
+    let missing = format!("A = {password} B = {}", json!("{{ file \"missing\" }}"));
+    let control = task("control", &format!("A = {}", template("secret/later", "password")));
+    let agent = sandbox.start(&format!("{block}{}{control}", task("t", &missing)));
+    until("both runs fail", || ["t", "control"].iter().all(|task| status(&agent, task) == "errored"));
+    // Two rounds of the check would list the task and then drop it.
+    std::thread::sleep(std::time::Duration::from_secs(6));
+    vault.put("secret/later", &json!({"password": "restored"}));
+    until("the control task runs again", || status(&agent, "control") == "successful");
+    assert_eq!(agent.events("t").len(), 1);
 }

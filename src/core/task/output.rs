@@ -29,6 +29,8 @@ pub enum TaskOutput {
     Start(StartAttempt),
     /// Stop this drift check or stalled repeat, because it delays another run.
     Preempt(RunId),
+    /// The secrets on which this task's latest run failed can be read again, so retry a revision that it rejected.
+    SecretsReadable(TaskName),
     /// The result of `reports` has changed.
     ReportsChanged,
     /// The stored history of this task has changed.

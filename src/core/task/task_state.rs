@@ -435,20 +435,20 @@ impl TaskState {
     }
 
     /// Records a trigger for a change in the watched data. A change that alters no input does not extend the buffer
-    /// period of one that does, delay a retry, or displace a drift check or repeat.
-    pub(super) fn add_change(&mut self, trigger: Trigger, mut buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
+    /// period of one that does, and displaces no retry, drift check or repeat.
+    pub(super) fn add_change(&mut self, trigger: Trigger, buffer: Option<Buffer>, alters_inputs: bool, at: Moment) {
         let drift_trigger = self.drift_trigger();
         match &mut self.pending {
             _ if alters_inputs => self.add_trigger(trigger, buffer, at),
             Some(pending) if pending.trigger == drift_trigger => pending.deferred_noise = Some(trigger),
             Some(pending) if pending.change > ChangeKind::Noise && buffer.is_some() => {}
-            _ => {
-                if let Some((buffer, retry)) = buffer.as_mut().zip(self.schedule.next_retry) {
-                    buffer.max = buffer.max.min(retry.mono.saturating_sub(at.mono));
-                }
-                self.merge_trigger(trigger, buffer, at);
-            }
+            _ => self.merge_trigger(trigger, buffer, at),
         }
+    }
+
+    /// Whether the only pending trigger is a change that alters no input.
+    pub(super) fn has_only_noise(&self) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.change == ChangeKind::Noise)
     }
 
     pub(super) fn pending_change(&self) -> ChangeKind {
@@ -662,11 +662,12 @@ impl TaskState {
 
     /// Whether the task may run, and has no trigger, no run, and no run from a previous leader.
     fn is_idle(&self) -> bool {
-        self.is_between_runs() && self.pending.is_none()
+        self.is_idle_apart_from_noise() && self.pending.is_none()
     }
 
-    fn is_between_runs(&self) -> bool {
-        self.definition.may_run() && self.previous_run_wait.is_none() && self.run.is_none()
+    fn is_idle_apart_from_noise(&self) -> bool {
+        let has_no_run = self.previous_run_wait.is_none() && self.run.is_none();
+        self.definition.may_run() && has_no_run && (self.pending.is_none() || self.has_only_noise())
     }
 
     /// Makes `run` the current run, and starts a new attempt with these inputs. The attempt serves all pending

@@ -217,7 +217,7 @@ impl World {
                 TaskOutput::RequestCompleted { ticket, error, .. } => self.served.push((ticket, error)),
                 TaskOutput::OutOfSync(_, behind) => self.notifications.push(behind.reason.kind.name()),
                 TaskOutput::InSync(_) => self.notifications.push("in-sync"),
-                TaskOutput::SyncChanged(_) => {}
+                TaskOutput::SyncChanged(_) | TaskOutput::SecretsReadable(_) => {}
                 TaskOutput::Log(log) => self.logs.push(log),
             }
         }

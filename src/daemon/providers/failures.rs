@@ -1,6 +1,6 @@
 //! Remembers the Vault templates that could not be rendered, so that the `vault` check can retry them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_terraform::template::{RenderError, Templated, vault_templates};
@@ -8,9 +8,9 @@ use quorate_terraform::template::{RenderError, Templated, vault_templates};
 /// The maximum number of templates. Those of deleted tasks are never rendered again.
 const TEMPLATES_MAX: usize = 4096;
 
-/// The texts of the failed templates. Clones share them.
+/// The texts of the failed templates, each with whether a request to Vault was the cause. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct FailedTemplates(Arc<Mutex<BTreeSet<String>>>);
+pub(super) struct FailedTemplates(Arc<Mutex<BTreeMap<String, bool>>>);
 
 impl std::fmt::Debug for FailedTemplates {
     /// Omits the texts, which may contain credentials.
@@ -21,7 +21,11 @@ impl std::fmt::Debug for FailedTemplates {
 
 impl FailedTemplates {
     pub(super) fn contains(&self, template: &str) -> bool {
-        self.texts().contains(template)
+        self.texts().contains_key(template)
+    }
+
+    pub(super) fn has_vault_error(&self, template: &str) -> bool {
+        self.texts().get(template) == Some(&true)
     }
 
     /// Records the result of rendering these templates together. An error hides later ones, so it makes them all suspect.
@@ -34,15 +38,17 @@ impl FailedTemplates {
             texts.clear();
         }
         for (_, text) in vault_templates(templates.clone()) {
-            if error.is_some() {
-                texts.insert(text);
-            } else {
-                texts.remove(&text);
-            }
+            match error {
+                Some(RenderError::Fetch(_, lookup, _) | RenderError::TimedOut(_, lookup)) => {
+                    texts.insert(text, lookup.is_vault())
+                }
+                Some(_) => texts.insert(text, false),
+                None => texts.remove(&text),
+            };
         }
     }
 
-    fn texts(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn texts(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

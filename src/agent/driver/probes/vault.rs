@@ -12,6 +12,7 @@ use quorate_base::http_client::timeout_after_lookup;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::health::{CheckOutcome, Dependency};
 use quorate_core::task::TaskName;
+use quorate_run::Secrets;
 use quorate_run::runner::Runner;
 use quorate_source::vault;
 use quorate_terraform::template::{self, Lookup, RenderError, TextLocation};
@@ -53,7 +54,7 @@ impl VaultProbe {
     /// Runs the check on a single agent, which has no use for its result unless a task is waiting for a secret.
     pub(super) async fn run_after_failures(mut self, mut requirements: watch::Receiver<Arc<Requirements>>) {
         while let Ok(current) = requirements.wait_for(|it| it.has(Dependency::Vault)).await.map(|it| it.clone()) {
-            if self.tasks_with_failed_template(&current).is_empty() {
+            if self.tasks_with_template(&current, |secrets, text| secrets.has_failed(text)).is_empty() {
                 self.publish_outages(&CheckOutcome::default(), &BTreeSet::new());
             } else {
                 self.check(&current).await;
@@ -62,9 +63,13 @@ impl VaultProbe {
         }
     }
 
-    fn tasks_with_failed_template(&self, requirements: &Requirements) -> BTreeSet<TaskName> {
-        let resolver = &self.runner.environment.resolver;
-        requirements.task_names_where(|task| task.vault_templates.iter().any(|(_, text)| resolver.has_failed(text)))
+    fn tasks_with_template(
+        &self,
+        requirements: &Requirements,
+        matches: fn(&dyn Secrets, &str) -> bool,
+    ) -> BTreeSet<TaskName> {
+        let secrets = &*self.runner.environment.resolver;
+        requirements.task_names_where(|task| task.vault_templates.iter().any(|(_, text)| matches(secrets, text)))
     }
 
     fn publish_outages(&self, result: &CheckOutcome, failed_runs: &BTreeSet<TaskName>) {
@@ -138,7 +143,7 @@ impl Probe for VaultProbe {
     }
 
     async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
-        let failed_runs = self.tasks_with_failed_template(requirements);
+        let failed_runs = self.tasks_with_template(requirements, |secrets, text| secrets.has_vault_error(text));
         let result = self.check_secrets(requirements).await;
         self.publish_outages(&result, &failed_runs);
         result

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{ChangeKind, Moment, PendingTrigger, TaskState};
+use super::{Moment, PendingTrigger, TaskState};
 use crate::definition::retry_later::QUICK_BASE;
 use crate::task::Trigger;
 use crate::task::incremental::restarts_drift_interval;
@@ -24,17 +24,8 @@ impl TaskState {
         if self.definition.spec.repeats() { Trigger::Drift } else { Trigger::DriftCheck }
     }
 
-    /// Whether the only pending trigger is a change that alters no input.
-    pub(in crate::task) fn has_only_noise(&self) -> bool {
-        self.pending.as_ref().is_some_and(|pending| pending.change == ChangeKind::Noise)
-    }
-
-    fn may_check_drift(&self) -> bool {
-        self.is_between_runs() && (self.pending.is_none() || self.has_only_noise())
-    }
-
     pub(super) fn set_drift_timer(&mut self, at: Moment) {
-        if self.may_check_drift() {
+        if self.is_idle_apart_from_noise() {
             self.schedule.next_drift_check = self.schedule.next_drift_check.or_else(|| self.drift_due(at));
         }
     }
@@ -45,8 +36,8 @@ impl TaskState {
             // Without a buffer period, the next run would start before the timer is set.
             self.set_drift_timer(now);
         }
-        let is_due =
-            self.schedule.next_drift_check.take_if(|next| *next <= now.mono).is_some() && self.may_check_drift();
+        let is_due = self.schedule.next_drift_check.take_if(|next| *next <= now.mono).is_some()
+            && self.is_idle_apart_from_noise();
         if is_due {
             let deferred_noise = self.pending_trigger();
             self.pending =

@@ -35,7 +35,7 @@ impl TaskState {
 
     /// Whether a failed task can be retried: it is idle and has no long-lived obstacle.
     pub(super) fn may_retry(&self) -> bool {
-        self.is_idle() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived)
+        self.is_idle_apart_from_noise() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived)
     }
 
     /// Returns how many further attempts the current run may make after its first one.
@@ -64,6 +64,11 @@ impl TaskState {
         }
     }
 
+    /// Whether the latest run failed during a Vault outage that has ended, before it started a process.
+    pub(in crate::task) fn has_failed_in_vault_outage(&self) -> bool {
+        self.history.latest().is_some_and(|event| event.is_failure() && self.is_last_of_vault_outage(event))
+    }
+
     fn newest_run(&self) -> Option<RunId> {
         let current = self.run.as_ref().filter(|run| run.kind == RunKind::Apply);
         current.map(|run| run.id).or(self.history.latest().map(|event| event.id))
@@ -75,7 +80,7 @@ impl TaskState {
         let failed_event = self.history.latest().filter(|event| event.is_failure())?;
         let has_lost_apply = holds.iter().any(|it| it.reason == Reason::LostApply && it.run == Some(failed_event.id));
         let failures = FailureStreak { has_lost_apply, ..self.failures_since_outage() };
-        let wait = if self.failed_in_vault_outage(failed_event) {
+        let wait = if self.has_failed_in_vault_outage() {
             Duration::ZERO
         } else {
             let backoff = retry_later::retry_delay(&self.definition.spec, failures)?;
@@ -87,7 +92,7 @@ impl TaskState {
 
     fn failures_since_outage(&self) -> FailureStreak {
         let is_before_end = |event: &RunEvent| {
-            Some(event.id) == self.schedule.last_run_in_device_outage || self.failed_in_vault_outage(event)
+            Some(event.id) == self.schedule.last_run_in_device_outage || self.is_last_of_vault_outage(event)
         };
         let events = self.history.since_success().take_while(|event| !is_before_end(event));
         let (mut streak, mut is_later_retry) = (FailureStreak::default(), false);
@@ -99,8 +104,8 @@ impl TaskState {
         streak
     }
 
-    /// An event has no agent if the run's last attempt started no process.
-    fn failed_in_vault_outage(&self, event: &RunEvent) -> bool {
+    /// Whether this run was the newest when a Vault outage ended, and started no process. It then has no agent.
+    fn is_last_of_vault_outage(&self, event: &RunEvent) -> bool {
         Some(event.id) == self.schedule.last_run_in_vault_outage && event.agent.is_none()
     }
 

@@ -86,6 +86,9 @@ impl SchedulingPass<'_> {
             }
             if has_secrets {
                 task_state.retry_after_vault_outage(at);
+                if task_state.has_failed_in_vault_outage() {
+                    self.outbox.push(TaskOutput::SecretsReadable(task_state.name().clone()));
+                }
             }
             if has_device || task_state.history.saved().drift.as_ref().is_some_and(|check| check.error.is_some()) {
                 task_state.check_drift_after_outage(at);

@@ -108,6 +108,17 @@ fn changes_that_alter_no_input_displace_no_check_and_run_after_it() {
 }
 
 #[test]
+fn a_change_that_alters_no_input_during_a_failing_run_does_not_delay_its_retry() {
+    let buffer = Some(Buffer { min: Duration::from_mins(5), max: Duration::from_mins(20) });
+    let mut world = drifting(without_retry(module(TaskSpec { buffer, ..on_services("t", &["web"]) })), false);
+    world.request("t").unwrap();
+    world.make_noise(1);
+    world.end("t", failure());
+    world.pass(10.0);
+    assert_eq!(world.take_starts(), ["t retry 0"]);
+}
+
+#[test]
 fn a_request_interrupts_a_check_that_noise_waits_for() {
     let mut world = drifting(module(on_services("t", &["web"])), false);
     world.pass(60.0);
