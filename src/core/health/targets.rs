@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
 use super::{CheckOutcome, Observations};
@@ -36,24 +36,27 @@ pub type UnreachableReports = BTreeSet<(String, MemberId)>;
 /// The results of this agent's attempts on each target.
 #[derive(Debug, Default)]
 pub struct FailedRuns {
-    failing: BTreeSet<String>,
+    /// The targets whose latest attempt failed, each with its epoch. Another leader's runs may have succeeded since.
+    failing: BTreeMap<String, Epoch>,
     newly_failing: BTreeSet<String>,
 }
 
 impl FailedRuns {
     /// Records a finished attempt on these targets.
-    pub fn record(&mut self, targets: &BTreeSet<String>, has_failed: bool) {
+    pub fn record(&mut self, targets: &BTreeSet<String>, epoch: Epoch, has_failed: bool) {
         for target in targets {
             if !has_failed {
                 self.failing.remove(target);
-            } else if self.failing.insert(target.clone()) {
+            } else if self.failing.insert(target.clone(), epoch) != Some(epoch) {
                 self.newly_failing.insert(target.clone());
             }
         }
     }
 
-    /// Returns the targets that had the first of consecutive failures since the last call.
-    pub fn take_new(&mut self) -> BTreeSet<String> {
+    /// Returns the targets that had the first of consecutive failures since the last call. The next failure on a target
+    /// with one of these `outages` is a first one again, because its runs may succeed on another agent meanwhile.
+    pub fn take_new(&mut self, outages: &BTreeSet<String>) -> BTreeSet<String> {
+        self.failing.retain(|target, _| !outages.contains(target));
         std::mem::take(&mut self.newly_failing)
     }
 }

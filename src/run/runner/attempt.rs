@@ -187,7 +187,7 @@ impl<'a> Attempt<'a> {
         let result = self.journal_and_execute(run, known_fingerprint.is_none() && is_hashed).await;
         let (outcome, _) = result.outcome.result();
         if ObstacleKind::Target.blocks(start.kind) && (outcome.is_failure() || outcome == RunResult::Success) {
-            run.processes.record_on_targets(&start.spec.run.rollout.targets, outcome.is_failure());
+            run.processes.failed_runs().record(&start.spec.run.rollout.targets, start.epoch, outcome.is_failure());
         }
         // A new revision's modules and provider versions are only known after `init`, so hash again.
         let known_fingerprint = if is_hashed && revision == Some(None) {

@@ -117,7 +117,6 @@ pub struct Processes {
     pub prepared_successes: watch::Sender<BTreeSet<RunId>>,
     /// The number of attempts that have failed on this agent.
     pub failed_attempts: AtomicU64,
-    /// The results of the attempts on each target.
     failed_runs: Mutex<FailedRuns>,
     /// The channels that route guardian events to runs.
     subscribers: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
@@ -138,14 +137,9 @@ impl Processes {
         }
     }
 
-    /// Records the result of an attempt that started a process on these targets.
-    pub(super) fn record_on_targets(&self, targets: &BTreeSet<String>, has_failed: bool) {
-        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner).record(targets, has_failed);
-    }
-
-    /// Returns the targets on which an attempt has failed since the last call, after the previous one had not.
-    pub fn take_newly_failing_targets(&self) -> BTreeSet<String> {
-        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner).take_new()
+    /// Returns the results of the attempts on each target.
+    pub fn failed_runs(&self) -> MutexGuard<'_, FailedRuns> {
+        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Gives the guardian the message that reports this attempt's success if the agent dies, replacing that of an

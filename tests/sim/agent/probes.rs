@@ -138,7 +138,8 @@ impl World {
         let process = self.process(life).unwrap();
         let (Probes { checks, targets, record, failed_runs, .. }, view) = (&mut process.probes, process.cluster.view());
         targets.require(&[&target].into());
-        let due = targets.begin_round(&failed_runs.take_new(), &record.unreachable_reports(view), now);
+        let due =
+            targets.begin_round(&failed_runs.take_new(&targets.outages()), &record.unreachable_reports(view), now);
         for address in &due {
             targets.record(address, error, &record.peer_observations(view));
         }

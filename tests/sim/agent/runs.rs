@@ -347,10 +347,11 @@ impl World {
             return self.release(life);
         };
         if status.is_some() {
-            process
-                .probes
-                .failed_runs
-                .record(&start.spec.run.rollout.targets, matches!(exit_outcome, Outcome::Failure(_)));
+            process.probes.failed_runs.record(
+                &start.spec.run.rollout.targets,
+                start.epoch,
+                matches!(exit_outcome, Outcome::Failure(_)),
+            );
         }
         let attempt = process.attempts.get_mut(&start.run).unwrap();
         attempt.result = result.filter(|_| kill_at.is_none());

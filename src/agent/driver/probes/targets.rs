@@ -77,7 +77,7 @@ impl Probe for TargetProbe {
             }
         }
         let reports = self.observations.unreachable_reports();
-        let failed_runs = self.runner.processes.take_newly_failing_targets();
+        let failed_runs = self.runner.processes.failed_runs().take_new(&self.checks.outages());
         let due = self.checks.begin_round(&failed_runs, &reports, clock::now().mono);
         let due_devices = self.by_address.iter_mut().filter(|(address, _)| due.contains(*address));
         let results = join_all(due_devices.map(|(address, device)| device.check(address))).await;

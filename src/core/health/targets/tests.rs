@@ -39,6 +39,7 @@ struct Checker {
     reports: UnreachableReports,
     peers: Observations,
     error: Option<&'static str>,
+    epoch: Epoch,
     now: u64,
 }
 
@@ -47,14 +48,14 @@ impl Checker {
         let mut checks = TargetChecks::default();
         checks.require(&["sw", "alias"].map(|name| (name.to_owned(), address.to_owned())).iter().collect());
         let (failed_runs, reports, peers) = Default::default();
-        Self { checks, failed_runs, reports, peers, error: None, now: 0 }
+        Self { checks, failed_runs, reports, peers, error: None, epoch: Epoch(1), now: 0 }
     }
 
     /// Runs a round every five seconds, and returns the times of the connections.
     fn pass(&mut self, seconds: u64) -> Vec<u64> {
         let mut connections = Vec::new();
         for now in (self.now..self.now + seconds).step_by(5) {
-            let failed_runs = self.failed_runs.take_new();
+            let failed_runs = self.failed_runs.take_new(&self.checks.outages());
             for address in self.checks.begin_round(&failed_runs, &self.reports, Duration::from_secs(now)) {
                 self.checks.record(&address, self.error, &self.peers);
                 connections.push(now);
@@ -65,7 +66,7 @@ impl Checker {
     }
 
     fn run(&mut self, has_failed: bool) {
-        self.failed_runs.record(&["sw".to_owned()].into(), has_failed);
+        self.failed_runs.record(&["sw".to_owned()].into(), self.epoch, has_failed);
     }
 
     fn receive_report(&mut self, member: &str) {
@@ -103,6 +104,22 @@ fn an_ssh_server_is_checked_after_the_first_failed_run_and_until_it_connects() {
     assert_eq!((agent.pass(20), agent.checks.outages().len()), (vec![330], 2));
     agent.error = None;
     assert_eq!((agent.pass(600), agent.checks.outages().len()), (vec![345], 0));
+}
+
+#[test]
+fn a_failure_is_a_first_one_after_an_outage_and_under_a_new_leader() {
+    let mut agent = Checker::new("sw:22");
+    agent.pass(100);
+    agent.run(true);
+    agent.error = Some("no route to host");
+    agent.pass(10);
+    agent.error = None;
+    assert_eq!(agent.pass(90), [115]);
+    for (epoch, expected) in [(1, &[200][..]), (1, &[]), (2, &[400])] {
+        agent.epoch = Epoch(epoch);
+        agent.run(true);
+        assert_eq!(agent.pass(100), expected);
+    }
 }
 
 #[test]
