@@ -48,7 +48,9 @@ fn render(body: &Body) -> String {
     push_list("different from the leader's files", &differences);
     let exists = |task: &String| !body.still_deleted.contains(task);
     for (task, reason) in body.needs_version.iter().filter(|(task, _)| exists(task)) {
-        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}"))));
+        let note =
+            format!("An edit that also restricts runs stops the task until then: see `quorate task show {task}`");
+        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}. {note}"))));
     }
     for (task, agents) in
         body.waiting.iter().filter(|(task, _)| exists(task) && !body.needs_version.contains_key(*task))

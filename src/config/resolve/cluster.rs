@@ -158,8 +158,8 @@ pub(super) fn warn_pinned_version(
         feature.since(),
         feature.as_str()
     );
-    let help =
-        "until you remove `version`, a new task does not run, and an edit of an existing task does not take effect";
+    let help = "until you remove `version`, a new task does not run. An existing one keeps its revision, but stops if the \
+                edit also changes `enabled`, `approval`, the policy command, a guard, windows, `targets` or `after`";
     let diagnostic = Diagnostic::warning(message).help(help);
     problems.add(match &task.name {
         Some(name) => diagnostic.at(&name.span, "waits"),

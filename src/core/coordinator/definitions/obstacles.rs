@@ -74,27 +74,31 @@ fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obs
     let current = task.desired()?;
     state.tasks.view().check_version(&current.spec).ok()?;
     let reason = state.tasks.view().check_version(spec).err()?;
-    Some(
-        if task.record.changes_enabled(spec)
-            || !has_same_restrictions(spec, &current.spec)
-            || !state.registry.can_run_revision(name)
-        {
-            ObstacleKind::ClusterVersion.self_clearing(reason.to_string())
-        } else {
-            let text = format!(
-                "runs use revision {}, because the edit in the configuration files waits: {reason}",
-                current.number
-            );
-            ObstacleKind::FilesWait.self_clearing(text)
-        },
-    )
+    let restriction = changed_restriction(spec, &current.spec)
+        .or(task.record.changes_enabled(spec).then_some("`enabled`"))
+        .or((!state.registry.can_run_revision(name)).then_some("a module that cannot run from its stored copy"));
+    Some(match restriction {
+        Some(what) => ObstacleKind::ClusterVersion
+            .self_clearing(format!("the task is stopped, because an edit that also changes {what} waits: {reason}")),
+        None => ObstacleKind::FilesWait.self_clearing(format!(
+            "runs use revision {}, because the edit in the configuration files waits: {reason}",
+            current.number
+        )),
+    })
 }
 
-/// Whether two definitions have the same settings that can keep a change from being applied.
-fn has_same_restrictions(a: &TaskSpec, b: &TaskSpec) -> bool {
+/// Returns a setting that can keep a change from being applied, and in which two definitions differ.
+fn changed_restriction(a: &TaskSpec, b: &TaskSpec) -> Option<&'static str> {
     let (x, y) = (&a.run.rollout, &b.run.rollout);
-    (&a.run.review, a.guards) == (&b.run.review, b.guards)
-        && (&x.only_in, &x.never_in, &x.targets, &x.after) == (&y.only_in, &y.never_in, &y.targets, &y.after)
+    let settings = [
+        ("`approval`", a.run.review.approval != b.run.review.approval),
+        ("the policy command", a.run.review.policy != b.run.review.policy),
+        ("a guard", a.guards != b.guards),
+        ("the windows", x.only_in != y.only_in || x.never_in != y.never_in),
+        ("`targets`", x.targets != y.targets),
+        ("`after`", x.after != y.after),
+    ];
+    settings.into_iter().find_map(|(name, differs)| differs.then_some(name))
 }
 
 /// Returns the obstacle for a task whose latest revision failed validation while an earlier one remains in use.
