@@ -1,6 +1,6 @@
 # Common agent settings with their defaults. docs/configuration.md lists every key.
 #
-# Lines that start with "#:" show the defaults of blocks that are disabled by default. Remove the "#:" to enable them.
+# Lines that start with "#:" show defaults whose presence has an effect. Remove the "#:" to enable them.
 # Run `quorate config check -config-file FILE` to see the effective settings. Files are HCL 1 or JSON. Durations are
 # strings such as "300ms", "5s" or "1h2m".
 
@@ -37,7 +37,7 @@ working_dir = "sync-tasks"
 
 # The maximum number of concurrent runs. With delegated runs (see `executors`), it is the default for `capacity`.
 # Unless you set it, two more runs may start for other devices while hung runs hold all eight slots.
-# max_parallel = 8
+#: max_parallel = 8
 
 # For delegated runs: the maximum number of concurrent runs on this agent (1 to 64), and the labels that tasks can
 # select with `run_on`. Defaults to max_parallel and no labels. Use `quorate drain` to temporarily stop assigning runs
