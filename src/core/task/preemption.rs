@@ -11,7 +11,7 @@ use super::outbox::Outbox;
 use super::scheduler::Scheduler;
 use super::task_state::{BufferState, Moment, Run, TaskState};
 use super::task_states::TaskStates;
-use super::{NoExecutor, RunKind, TaskOutput, Trigger, slots};
+use super::{NoExecutor, RunKind, TaskOutput, Trigger};
 
 /// The reason with which a check or repeat is canceled. Its executor reports it back, possibly to the next leader.
 pub(crate) const REASON: &str = "another run is due";
@@ -57,13 +57,11 @@ pub(super) fn interrupt(task_state: &mut TaskState, outbox: &mut Outbox) {
     }
 }
 
-/// Interrupts a task's stalled repeat, if the task can run again at once.
-pub(super) fn interrupt_stalled_repeat(
-    task_state: &mut TaskState,
-    scheduler: &Scheduler,
-    outbox: &mut Outbox,
-    at: Moment,
-) {
+/// Interrupts a task's stalled repeat if the task can run again at once, or its stalled drift check.
+pub(super) fn interrupt_stalled(task_state: &mut TaskState, scheduler: &Scheduler, outbox: &mut Outbox, at: Moment) {
+    if task_state.has_hung_check() {
+        interrupt(task_state, outbox);
+    }
     if !task_state.has_stalled_repeat() || !can_run_again(task_state, scheduler, at) {
         return;
     }
@@ -88,10 +86,11 @@ fn can_run_again(task_state: &TaskState, scheduler: &Scheduler, at: Moment) -> b
         && scheduler.assigner().is_none_or(|it| it.find_for_plan(&spec.name, &spec.run.run_on, at.mono).is_ok())
 }
 
-/// Returns when to repeat a task's current check, if it was interrupted for another run.
+/// Returns when to repeat a task's current check, if it was interrupted for another run or had stalled.
 pub(super) fn repeat_at(task_state: &TaskState, at: Moment) -> Option<Duration> {
     let interval = task_state.definition.spec.run.drift?.every;
-    task_state.run.as_ref()?.is_preempted.then(|| at.mono + interval.min(REPEAT_DELAY))
+    let delay = if task_state.has_hung_check() { Duration::ZERO } else { interval.min(REPEAT_DELAY) };
+    task_state.run.as_ref()?.is_preempted.then(|| at.mono + delay)
 }
 
 /// Whether a task would start an apply if its check finished now. A change that alters no input waits for the check.
@@ -118,7 +117,7 @@ fn needs_capacity_of(
     at: Moment,
 ) -> bool {
     let Some(assigner) = scheduler.assigner() else {
-        return slots::would_free_slot_for(waiting, task_states, scheduler.settings, at.mono);
+        return scheduler.slots.would_free_one_for(waiting, task_states, at.mono);
     };
     let Some(executor) = &check.last_run.executor else { return false };
     matches!(waiting.no_executor_reason, Some(NoExecutor::AtCapacity(_)))

@@ -13,12 +13,13 @@ use rand::{Rng, RngExt, SeedableRng};
 
 use super::applied::AttemptBasis;
 use super::input_changes::AttemptInputs;
+use super::slots::Slots;
 use super::sources::Sources;
 use super::task_state::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
 use super::{
     Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, incremental,
-    skip, slots,
+    skip,
 };
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
@@ -57,6 +58,8 @@ pub(super) struct Scheduler {
     pub(super) blocks: RolloutBlocks,
     /// Which runs use these targets, and which tasks wait for them.
     pub(super) targets: Targets,
+    /// Limits the processes if everything runs locally.
+    pub(super) slots: Slots,
     /// Chooses executors. If `None`, everything runs locally.
     pub(super) assigner: Option<Assigner>,
     rng: StdRng,
@@ -88,6 +91,7 @@ impl Scheduler {
             version: ClusterVersion::default(),
             blocks: RolloutBlocks::default(),
             targets: Targets::default(),
+            slots: Slots::new(settings),
             assigner: None,
             rng: StdRng::from_seed(seed),
         }
@@ -162,12 +166,10 @@ impl Scheduler {
     }
 
     /// Returns the next deadline at which a waiting task may get a slot, executor or target, and the reason.
-    pub(super) fn poll_timeout(&self, task_states: &TaskStates, now: Duration) -> Option<(Duration, &'static str)> {
+    pub(super) fn poll_timeout(&self, now: Duration) -> Option<(Duration, &'static str)> {
         let executor = match &self.assigner {
             Some(assigner) => assigner.poll_timeout(now).map(|at| (at, "executor wait expired")),
-            None => slots::spare_slots_open_at(task_states, self.settings)
-                .filter(|at| *at > now)
-                .map(|at| (at, "spare slots open")),
+            None => self.slots.spare_slots_open_at().filter(|at| *at > now).map(|at| (at, "spare slots open")),
         };
         let target = self.targets.poll_timeout().map(|at| (at, "min_interval elapsed"));
         executor.into_iter().chain(target).min()
@@ -189,7 +191,7 @@ impl Scheduler {
         }
         match &mut self.assigner {
             Some(assigner) => next_with_executor(assigner, task_states, at),
-            None => slots::next_to_start(task_states, self.settings, at.mono).map(|id| (id, None)),
+            None => self.slots.next_to_start(task_states, at.mono).map(|id| (id, None)),
         }
     }
 

@@ -264,6 +264,11 @@ pub(super) struct LastRun {
     pub(super) advice: Option<(RunId, String)>,
     /// The conflicts between the `condition` blocks in the inputs of this run.
     pub(super) conflicts: Vec<KeyConflict>,
+    /// How many stalled drift checks were interrupted since the last one that finished in time.
+    pub(super) stalled_checks: u32,
+    /// How long this leader's latest successful run with all instances took. A repeat has no event, and incremental runs
+    /// can displace those of all others.
+    pub(super) full_run_time: Option<Duration>,
 }
 
 impl TaskState {

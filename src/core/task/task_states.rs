@@ -314,9 +314,9 @@ impl TaskStates {
         self.indexes.processes.len()
     }
 
-    /// Returns the tasks that have such a process, each with the start of its attempt, oldest first.
-    pub(super) fn processes(&self) -> impl Iterator<Item = (Duration, &TaskState)> {
-        self.indexes.processes.iter().map(|(started_at, id)| (*started_at, &self[*id]))
+    /// Returns the tasks whose process counts against `max_parallel`.
+    pub(super) fn processes(&self) -> impl Iterator<Item = &TaskState> {
+        self.indexes.processes.iter().map(|id| &self[*id])
     }
 
     /// Returns the ready tasks in the order in which they start.
@@ -469,8 +469,7 @@ impl IndexMut<TaskStateId> for TaskStates {
 struct IndexKeys {
     run: Option<RunId>,
     run_kind: Option<RunKind>,
-    /// When the attempt started, if it uses capacity.
-    process: Option<Duration>,
+    uses_capacity: bool,
     has_one_off: bool,
     is_hidden: bool,
     timer: Option<Timer>,
@@ -482,11 +481,10 @@ struct IndexKeys {
 impl IndexKeys {
     fn from_state(id: TaskStateId, task_state: &TaskState) -> Self {
         let is_uninterrupted = !task_state.history.latest().is_some_and(RunEvent::is_interrupted);
-        let process = task_state.run.as_ref().filter(|_| task_state.is_started() && !task_state.is_speculative());
         Self {
             run: task_state.run.as_ref().map(|run| run.id),
             run_kind: task_state.run.as_ref().map(|run| run.kind),
-            process: process.map(|run| run.attempt.basis.inputs_taken_at.unwrap_or_default()),
+            uses_capacity: task_state.is_started() && !task_state.is_speculative(),
             has_one_off: task_state.one_off_run().is_some(),
             is_hidden: task_state.definition.is_hidden(),
             timer: task_state.deadlines().min(),
@@ -513,7 +511,7 @@ impl IndexKeys {
 #[derive(Debug, Default)]
 struct Indexes {
     runs: BTreeMap<RunId, TaskStateId>,
-    processes: BTreeSet<(Duration, TaskStateId)>,
+    processes: BTreeSet<TaskStateId>,
     drift_checks: BTreeSet<TaskStateId>,
     one_off_tasks: BTreeSet<TaskStateId>,
     hidden_tasks: BTreeSet<TaskStateId>,
@@ -527,7 +525,7 @@ struct Indexes {
 impl Indexes {
     fn add(&mut self, id: TaskStateId, keys: IndexKeys) {
         self.runs.extend(keys.run.map(|run| (run, id)));
-        self.processes.extend(keys.process.map(|started_at| (started_at, id)));
+        self.processes.extend(keys.uses_capacity.then_some(id));
         self.drift_checks.extend((keys.run_kind == Some(RunKind::DriftCheck)).then_some(id));
         self.one_off_tasks.extend(keys.has_one_off.then_some(id));
         self.hidden_tasks.extend(keys.is_hidden.then_some(id));
@@ -540,9 +538,7 @@ impl Indexes {
     }
 
     fn remove(&mut self, id: TaskStateId, keys: IndexKeys) {
-        if let Some(started_at) = keys.process {
-            self.processes.remove(&(started_at, id));
-        }
+        self.processes.remove(&id);
         self.drift_checks.remove(&id);
         self.one_off_tasks.remove(&id);
         self.hidden_tasks.remove(&id);

@@ -274,6 +274,7 @@ impl Tasks {
     /// Drops the triggers, timers and not-yet-created placeholder tasks of the last lease.
     fn clear_lease_state(&mut self) {
         self.scheduler.lease = None;
+        self.scheduler.slots.reset();
         self.holds.end_transfer();
         self.task_states.iter_mut().for_each(TaskState::end_lease);
         self.definitions().remove_provisional();
@@ -422,7 +423,7 @@ impl Tasks {
         if !self.scheduler.is_leader() {
             return None;
         }
-        let capacity = self.scheduler.poll_timeout(&self.task_states, self.timers.last_checked_at()?.mono);
+        let capacity = self.scheduler.poll_timeout(self.timers.last_checked_at()?.mono);
         let order = self.sources.order.poll_timeout().map(|at| (at, "chain ordering timer"));
         let outages = self.outages.poll_timeout().map(|at| (at, "end of an outage"));
         [self.timers.poll_timeout(&self.task_states), capacity, order, outages].into_iter().flatten().min()

@@ -390,7 +390,7 @@ impl Scenario {
         } else if self.checks_health() {
             &["rollouts", "tolerated losses"]
         } else if self.has_waits() {
-            &["device outages", "ssh outages", "hung repeats", "busy tasks"]
+            &["device outages", "ssh outages", "hung repeats", "hung checks", "busy tasks"]
         } else if self.is_unattended() {
             &["later retries", "quiet repeats"]
         } else if self.has_edits() {

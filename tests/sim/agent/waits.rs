@@ -37,7 +37,8 @@ pub(super) struct Waits {
     devices: BTreeMap<TaskName, Device>,
     pub(super) is_ssh: bool,
     is_busy: bool,
-    hangs_next_repeat: bool,
+    /// The task whose next repeat or drift check hangs, and finds or leaves its device empty.
+    hangs_next: Option<&'static str>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -75,8 +76,8 @@ impl Waits {
 
     /// Returns how long a process takes, if that is not random.
     pub(super) fn duration(&mut self, start: &StartAttempt) -> Option<SimTime> {
-        let is_repeat = start.trigger == Trigger::Drift && start.task == INCREMENTAL[1];
-        if is_repeat && std::mem::take(&mut self.hangs_next_repeat) {
+        let is_drift = matches!(start.trigger, Trigger::Drift | Trigger::DriftCheck);
+        if self.hangs_next.take_if(|task| is_drift && start.task == **task).is_some() {
             self.devices.remove(&start.task);
             return Some(3_600 * SECOND);
         }
@@ -134,9 +135,11 @@ impl World {
     }
 
     fn play_hung_repeat(&mut self) -> Result<(), Violation> {
-        self.waits.hangs_next_repeat = true;
+        let (task, stat) =
+            if self.rng.percent(30) { (INCREMENTAL[0], "hung checks") } else { (INCREMENTAL[1], "hung repeats") };
+        self.waits.hangs_next = Some(task);
         self.run_until(self.now + INTERVAL + RUNS)?;
-        self.stats.add("hung repeats", u64::from(!self.waits.hangs_next_repeat));
+        self.stats.add(stat, u64::from(self.waits.hangs_next.is_none()));
         if self.rng.percent(50) {
             self.change_instance();
         }

@@ -80,9 +80,11 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) basis: AttemptBasis,
     /// Whether the attempt [repeats](crate::definition::TaskSpec::repeats) the last success, with the same inputs.
     pub(in crate::task) is_repeat: bool,
-    /// When the attempt [stalls](super::stall). For a stalled repeat, when its targets allow another run.
+    /// When the attempt [stalls](super::stall). Once it has, when it may be interrupted.
     pub(in crate::task) stall_check_at: Option<Duration>,
     pub(in crate::task) is_stalled: bool,
+    /// Whether the attempt started while all regular [slots](crate::task::slots) were in use.
+    pub(in crate::task) has_spare_slot: bool,
     /// When the process exited. Set while the result is being replicated to a majority.
     pub(in crate::task) exited_at: Option<DateTime<Local>>,
     pub(in crate::task) executor: Option<MemberId>,

@@ -33,10 +33,11 @@ pub(super) struct AttemptCompletion<'a> {
 }
 
 impl AttemptCompletion<'_> {
-    /// Releases the attempt's targets, and records its effect in the task's chain.
+    /// Releases the attempt's slot and targets, and records its effect in the task's chain.
     pub(super) fn end_rollout(&mut self, outcome: &Outcome, order: &mut RolloutOrder) {
         self.scheduler.targets.release(self.run);
         let Some(run) = &self.task_state.run else { return };
+        self.scheduler.slots.record_end(&run.attempt, outcome);
         if self.scheduler.lease != Some(run.epoch) {
             return;
         }
@@ -64,6 +65,9 @@ impl AttemptCompletion<'_> {
             .task_state
             .regular_run()
             .and_then(|run| self.task_state.schedule.first_tick_since(run.started_at, self.at.wall));
+        if outcome == Outcome::Success {
+            self.task_state.record_run_time(self.at);
+        }
         match self.outcome_after_cancel(outcome) {
             outcome if self.task_state.regular_run().is_none() => self.finish_one_off(outcome),
             outcome if replaced == Some(ReplacedByReload::Task) => self.finish_for_deleted_task(&outcome),
@@ -250,6 +254,7 @@ impl AttemptCompletion<'_> {
         let task_state = &mut *self.task_state;
         let at = self.at;
         let had_drift = task_state.history.has_drifted();
+        task_state.count_stalled_check(matches!(outcome, Outcome::Interrupted(_)));
         let (level, text) = match outcome {
             Outcome::Drifted(text) => {
                 let level = if had_drift { Level::Info } else { Level::Warn };

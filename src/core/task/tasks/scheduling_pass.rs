@@ -128,6 +128,7 @@ impl SchedulingPass<'_> {
 
     /// Starts a ready task. If that would only repeat a canceled run, drops the trigger instead.
     fn start(&mut self, id: TaskStateId, executor: Option<MemberId>, at: Moment) {
+        let has_spare_slot = self.scheduler.slots.are_full(self.task_states);
         let task_state = &mut self.task_states[id];
         let basis = SyncCheck { sources: self.sources, rules: self.rules }.attempt_basis(
             task_state,
@@ -144,6 +145,7 @@ impl SchedulingPass<'_> {
             );
             task_state.pending = None;
         } else if let Some(start) = self.scheduler.start(task_state, basis, executor, self.sources, at) {
+            task_state.run.iter_mut().for_each(|run| run.attempt.has_spare_slot = has_spare_slot);
             let is_destroy = start.kind == RunKind::Destroy;
             if start.instance_changes.is_some() && incremental::adds_all(task_state) {
                 self.sources.order.clear_certain(&start.task);
@@ -226,7 +228,7 @@ impl SchedulingPass<'_> {
             let mut changed = self.outbox.log_obstacle(task_state);
             if is_leader && !self.scheduler.only_one_offs {
                 let previous_tick = task_state.schedule.next;
-                preemption::interrupt_stalled_repeat(task_state, self.scheduler, self.outbox, at);
+                preemption::interrupt_stalled(task_state, self.scheduler, self.outbox, at);
                 changed |= task_state.update_retry(may_retry, self.holds.for_task(task_state.name()), at);
                 task_state.update_schedule(at);
                 changed |= task_state.schedule.next != previous_tick;

@@ -100,7 +100,7 @@ fn changes_that_alter_no_input_displace_no_check_and_run_after_it() {
             }
             assert!(second <= 60, "{buffer:?}");
         }
-        world.pass(100.0);
+        world.pass(25.0);
         assert_eq!(world.preempted, []);
         world.end("t", Outcome::Success);
         assert_eq!(world.take_starts(), ["t services 0"]);

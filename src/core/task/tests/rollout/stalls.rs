@@ -103,6 +103,37 @@ fn a_stalled_repeat_is_not_interrupted_before_min_interval_or_as_its_window_clos
     assert_eq!((world.events("lb").len(), world.reason("lb")), (2, None), "its duration raises the limit");
 }
 
+#[test]
+fn a_stalled_drift_check_starts_again_with_twice_the_time_until_one_is_quick() {
+    let mut task = module(command("a"));
+    task.run.drift = Some(Drift { every: Duration::from_hours(1), corrects: true });
+    let mut world = site(vec![task], 0);
+    for (interruptions, takes) in [(&[30.0, 60.0][..], 100.0), (&[], 100.0), (&[120.0], 1.0), (&[30.0], 1.0)] {
+        world.pass(3_600.0);
+        for seconds in interruptions {
+            world.pass(seconds - 1.0);
+            assert_eq!(world.preempted, []);
+            world.pass(1.0);
+            assert_eq!((stalled_after(&world, "a"), world.preempted.drain(..).count()), (Some(30), 1));
+            world.end("a", Outcome::from_cancellation(preemption::REASON.to_owned()));
+        }
+        world.pass(takes);
+        world.end("a", Outcome::Success);
+    }
+    assert_eq!((world.events("a").len(), world.preempted.len()), (1, 0));
+}
+
+#[test]
+fn a_successful_repeat_sets_the_limit_although_it_has_no_event() {
+    let mut world = repeating(vec![balancer()], 0);
+    world.pass(25.0);
+    world.end("lb", Outcome::Success);
+    world.pass(10.0 + 249.0);
+    assert_eq!((world.starts[0].trigger, world.preempted.len()), (Trigger::Drift, 0));
+    world.pass(1.0);
+    assert_eq!(world.preempted.len(), 1);
+}
+
 fn with_providers(name: &str, providers: &[&str]) -> TaskSpec {
     let mut task = module(command(name));
     let Work::Terraform(work) = &mut task.work else { unreachable!() };
@@ -125,7 +156,7 @@ fn jammed(hung: fn(&str) -> TaskSpec, others: Vec<TaskSpec>, settings: Scheduler
 }
 
 #[test]
-fn spare_slots_serve_other_devices_for_as_long_as_no_regular_run_ends() {
+fn spare_slots_serve_other_devices_for_as_long_as_no_regular_run_succeeds() {
     let others = vec![
         with_providers("both", &["panos.a", "panos.b", "null"]),
         with_providers("b1", &["panos.b", "null"]),
@@ -139,10 +170,25 @@ fn spare_slots_serve_other_devices_for_as_long_as_no_regular_run_ends() {
     assert_eq!(world.active()[8..], ["script", "b2"]);
     world.end("fw0", Outcome::Success);
     world.end("script", Outcome::Success);
-    assert_eq!(world.active()[7..], ["b2"], "eight runs are left, and one of them is new");
+    assert_eq!(world.active()[7..], ["b2"], "the spare slots have closed");
     assert!(world.obstacle("later", ObstacleKind::Queued).text.contains("`target`"));
     world.pass(30.0);
     assert_eq!(world.active()[7..], ["b2", "later"]);
+}
+
+#[test]
+fn attempts_that_take_turns_to_fail_open_the_spare_slots_but_successes_do_not() {
+    for (outcome, is_served) in [(failure(), true), (Outcome::Success, false)] {
+        let tasks = (0..30).map(|n| with_program(&format!("fw{n}"), "push")).chain([with_program("lb", "set-pool")]);
+        let mut world = World::new(tasks.collect());
+        world.lead(1);
+        world.pass(25.0);
+        for n in 0..8 {
+            world.end(&format!("fw{n}"), outcome.clone());
+        }
+        world.pass(5.0);
+        assert_eq!(world.active().contains(&"lb"), is_served);
+    }
 }
 
 #[test]
