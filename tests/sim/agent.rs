@@ -296,7 +296,7 @@ fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants()
 }
 
 #[test]
-fn removing_the_check_the_default_backoff_or_drift_correction_keeps_a_device_waiting() {
+fn removing_the_check_the_default_backoff_or_drift_correction_breaks_the_time_limit() {
     type Mutation = fn(&mut quorate_core::definition::TaskSpec);
     let defects: [(&str, Mutation); 3] = [
         ("no check", |task| task.run.rollout.targets.clear()),
