@@ -102,12 +102,14 @@ impl World {
 
     pub(super) fn assign(&mut self, leader: ProcessId, start: StartAttempt, member: &MemberId) {
         let (run, attempt, to) = (start.run, start.attempt, self.life_of_member(member));
+        let task = start.task.clone();
         let serve = move |world: &mut Self, answer: Callback<bool>| {
             let is_accepted = world.accept_assignment(to.unwrap(), leader, &start);
             answer(world, is_accepted);
         };
         let then = move |world: &mut Self, is_accepted| {
             if is_accepted != Some(true) {
+                world.waits.refused.insert(task);
                 world.with_coordinator(leader, |it, time| {
                     it.handle_assign_failed(run, attempt, "refused".to_owned(), time);
                 });

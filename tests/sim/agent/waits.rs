@@ -7,7 +7,7 @@
 //! | `few full runs` | a busy task corrects drift about once per interval |
 //! | `ssh lockout` | nothing connects to an SSH server on which no run fails |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::definition::spec::Drift;
@@ -39,6 +39,8 @@ pub(super) struct Waits {
     is_busy: bool,
     /// The task whose next repeat or drift check hangs, and finds or leaves its device empty.
     hangs_next: Option<&'static str>,
+    /// The tasks with a refused assignment since their last apply. That is an interruption, after which a module refreshes.
+    pub(super) refused: BTreeSet<TaskName>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -182,7 +184,8 @@ impl World {
         let is_full = !start.skips_refresh && start.instance_changes.as_ref().is_none_or(|it| it.added.len() == 2);
         let port = start.inputs.data[&services_query()].instances()[0].port;
         *device = Device { port, is_complete: device.is_complete || is_full };
-        self.stats.add("full runs", u64::from(is_incremental && is_full));
+        let must_refresh = self.waits.refused.remove(&start.task) && start.spec.module().is_some();
+        self.stats.add("full runs", u64::from(is_incremental && is_full && !must_refresh));
         Outcome::Success
     }
 
