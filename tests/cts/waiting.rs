@@ -41,7 +41,7 @@ fn the_documented_server_removal_script_survives_failover_and_a_disabled_dns_tas
     let mut shell = Command::new("bash");
     shell.args(["-c", &(PRELUDE.to_owned() + &blocks)]).current_dir(site.path());
     shell.env("PROGRAM", binary()).env("CONSUL", consul::binary()).env("CONSUL_HTTP_ADDR", consul.address());
-    shell.env("CTS_ADDRESS", format!("http://{}", site[2].addr)).env("no_proxy", "*");
+    shell.env("QUORATE_HTTP_ADDR", format!("http://{}", site[2].addr)).env("no_proxy", "*");
     let script = Running::logging(&mut shell, None, &site.path().join("printed"));
     let read = |file: &str| fs::read_to_string(site.path().join(file)).unwrap();
     until("it waits for the balancer", || {
