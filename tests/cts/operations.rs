@@ -1,4 +1,4 @@
-//! Runs the procedures of `docs/operations.md` and `docs/keys.md` verbatim. If a procedure adds a voter, the test
+//! Runs the procedures of `docs/maintenance.md` and `docs/keys.md` verbatim. If a procedure adds a voter, the test
 //! finishes with failures that the cluster survives only with that vote.
 
 use test_support::until;
@@ -6,7 +6,7 @@ use test_support::until;
 use crate::manual::{Machines, Procedure};
 
 fn procedure(heading: &str) -> Procedure {
-    Procedure::read("operations.md", heading)
+    Procedure::read("maintenance.md", heading)
 }
 
 /// Waits until each of these machines sees that a new one is alive. `quorate ready` shows only the new one's view.

@@ -1,4 +1,4 @@
-//! Checks that the commands and flags in `docs/operations.md` exist. Their behavior is tested elsewhere.
+//! Checks that the commands and flags in `docs/maintenance.md` exist. Their behavior is tested elsewhere.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -46,7 +46,7 @@ fn help(words: &[&str]) -> Option<String> {
 
 #[test]
 fn commands_and_flags_in_the_operations_guide_exist() {
-    let page = ["docs/operations.md", "docs/install.md", "docs/keys.md", "docs/access.md", "docs/production.md"]
+    let page = ["docs/maintenance.md", "docs/install.md", "docs/keys.md", "docs/access.md", "docs/production.md"]
         .map(text_of)
         .concat();
     let calls = calls(&page);

@@ -1,4 +1,4 @@
-//! `task deploy -task-dir`, and the pipeline of docs/deploying.md as it is written there.
+//! `task deploy -task-dir`, and the pipeline of docs/pipelines.md as it is written there.
 
 use super::checkout::{Checkout, module, resource};
 
@@ -12,7 +12,7 @@ pub(super) fn deploy(checkout: &Checkout, code: i32) -> String {
 
 #[test]
 fn the_documented_pipeline_deploys_new_dependent_tasks_from_any_checkout() {
-    let blocks = include_str!("../../../docs/deploying.md").split("```sh\n").skip(1);
+    let blocks = include_str!("../../../docs/pipelines.md").split("```sh\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
     let [pull_request, merge] = blocks[..] else { panic!("each shell block needs its step: {blocks:?}") };
     let commit = "git add tasks modules; git -c user.name=test -c user.email=test@example.com commit -qm";

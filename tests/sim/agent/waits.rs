@@ -3,7 +3,7 @@
 //!
 //! | Invariant | Requirement |
 //! |---|---|
-//! | `catches up` | every device is right within the time that docs/tasks.md states for its fault |
+//! | `catches up` | every device is right within the time that docs/retries-and-drift.md states for its fault |
 //! | `few full runs` | a busy task corrects drift about once per interval |
 //! | `ssh lockout` | nothing connects to an SSH server on which no run fails |
 
