@@ -392,7 +392,7 @@ fn test_exists(binary: &str, pattern: &str) -> bool {
 #[test]
 fn tests_cited_in_the_security_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/security.md")).unwrap();
+    let page = fs::read_to_string(root.join("tests/security-map.md")).unwrap();
     let proofs: Vec<(&str, &str)> =
         page.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once(": ")).collect();
     let mut wrong = Vec::new();
@@ -415,7 +415,7 @@ fn tests_cited_in_the_security_docs_exist() {
         }
     }
     assert!(proofs.len() > 30, "only {} proofs were found: has their form changed?", proofs.len());
-    assert!(wrong.is_empty(), "docs/security.md names tests that do not exist: {wrong:#?}");
+    assert!(wrong.is_empty(), "tests/security-map.md names tests that do not exist: {wrong:#?}");
 }
 
 /// Collects every source file under a directory, including tests.
