@@ -48,6 +48,11 @@ fn write_a_task() {
 }
 
 #[test]
+fn guides() {
+    passes("scripts/suites/guides");
+}
+
+#[test]
 fn inventories() {
     passes("scripts/suites/inventories http-sd");
 }
