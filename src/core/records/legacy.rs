@@ -3,6 +3,22 @@
 //!
 //! Their binary encoding cannot be extended, so an event list or journal entry spans several registers. A task migrates
 //! to the current formats on its next write. Only `records` uses this module.
+//!
+//! | Key | Content | Format | Encrypted |
+//! |---|---|---|---|
+//! | `begun/<task>` | trigger and start time of the latest run, and whether it is read-only. The trigger is `deleted` if a new task has reused the name | binary | no |
+//! | `placed/<task>` | for a delegated run: the executor process, and how long the run can outlive its leader | binary | no |
+//! | `history-<0..2>/<task>` | older events, 30 each | binary | yes |
+//! | `history-old/<task>` | older events under cluster version 1 | binary | yes |
+//! | `outcomes/<task>` | under cluster version 1: the outcomes other than success and failure | binary | yes |
+//! | `made/<task>` | executors and exit codes of the latest runs | binary | yes |
+//! | `changed/<task>` | which inputs had changed for the latest runs | binary | yes |
+//! | `drift/<task>` | time and result of the latest drift check | JSON | yes |
+//! | `drifted/<task>` | the resources that the latest drift check found | binary | yes |
+//! | `counts/<task>`, `resources/<task>` | counts and addresses of the resources that the latest runs changed | binary | yes |
+//! | `watched/<task>` | hashes of the current and previous conditions and module inputs | JSON | yes |
+//! | `revision/<task>` | the task's module: sources, hashes, commits and versions, and the hashes of replaced parts | JSON | yes |
+//! | `run-revisions/<task>` | the revisions of the latest runs | binary | yes |
 
 pub(super) mod history;
 pub(super) mod journal;
