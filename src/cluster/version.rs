@@ -13,7 +13,8 @@
 //! | 7 | 0.3.0, 0.4.0 |
 //! | 8 | 0.5.0, commit `d63a36bd` |
 //! | 9 | 0.5.0, commit `b70b548e` |
-//! | 10 | 0.5.0, commit `9324b33f`; 0.6.0 |
+//! | 10 | 0.5.0, commit `9324b33f` |
+//! | 11 | 0.6.0 |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 
@@ -115,6 +116,8 @@ pub enum Feature {
     Weights,
     /// A module applies a change without refreshing its resources.
     SkippedRefresh,
+    /// A task runs with its missing instances while its guard trips.
+    KeptInstances,
 }
 
 impl Feature {
@@ -156,6 +159,7 @@ impl Feature {
             | Self::InstanceChanges
             | Self::Weights
             | Self::SkippedRefresh => 10,
+            Self::KeptInstances => 11,
         }
     }
 
@@ -178,6 +182,7 @@ impl Feature {
             Self::InstanceChanges => "`changes = true`",
             Self::Weights => "`weights = true`",
             Self::SkippedRefresh => "`refresh = false`",
+            Self::KeptInstances => "`guard_mode = \"keep\"`",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",
