@@ -511,11 +511,14 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
                 .until()
                 .map(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)))
                 .unwrap_or_default();
-            let text = format!(
-                "task {task} has been out of sync since {}: {}{resume_note}",
-                format_time(behind.since),
-                behind.reason
-            );
+            let mut reason = behind.reason.clone();
+            if reason.kind == ObstacleKind::Guard && reason.command().is_some() {
+                // The last words are what an operator pastes, and the guard's own command can empty the pool.
+                let text = format!("{}. To see what it would remove, run: quorate task inspect {task}", reason.text);
+                reason = reason.kind.self_clearing(text);
+            }
+            let text =
+                format!("task {task} has been out of sync since {}: {reason}{resume_note}", format_time(behind.since));
             Some((Kind::OutOfSync, id, task_subject(None), text, String::new()))
         }
         TaskEventKind::InSync
