@@ -69,6 +69,18 @@ fn a_task_that_needs_more_than_the_pinned_cluster_version_gets_a_warning() {
 }
 
 #[test]
+fn only_guard_mode_keep_changes_a_definition() {
+    let guarded =
+        |mode: &str| task(&format!("command = [\"a\"]\n condition \"services\" {{ names = [\"web\"] }}\n {mode}"));
+    let spec = |mode: &str| good(&guarded(&format!("min_instances = 2\n {mode}"))).tasks.remove(0);
+    assert_eq!(spec("guard_mode = \"block\""), spec(""));
+    assert!(spec("guard_mode = \"keep\"").run.keeps_instances && !spec("").run.keeps_instances);
+    assert_named(&[(guarded("guard_mode = \"Keep\""), "invalid `guard_mode` value \"Keep\"")]);
+    let warnings = format!("{:?}", good(&guarded("guard_mode = \"keep\"")).metadata.warnings);
+    assert!(warnings.contains("no effect on a task without a guard"), "{warnings}");
+}
+
+#[test]
 fn a_command_gets_a_warning_only_for_settings_without_effect() {
     let watching = "command = [\"a\"]\n condition \"services\" { names = [\"web\"] }";
     for (settings, warning) in [

@@ -27,8 +27,10 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::order::KeptInstances;
 pub use self::order::{ChangedInputs, ChangedInstance, DeferredChanges, InstanceChanges, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
+pub(crate) use self::progress::KeepHashes;
 pub use self::progress::{DependencyProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{ClosedWindow, TaskWindows, Window};

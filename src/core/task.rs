@@ -11,6 +11,7 @@
 //! | [`holds`] | restrictions that the coordinator has placed on tasks |
 //! | [`gate`] | all obstacles of a task |
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
+//! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
@@ -43,6 +44,7 @@ mod history;
 mod holds;
 mod incremental;
 mod input_changes;
+mod keep;
 mod list;
 mod log_limits;
 pub mod manual;

@@ -173,3 +173,78 @@ fn a_deployment_does_not_override_a_guard() {
     assert!(!fs::read_to_string(&file).unwrap().contains('2'));
     site.end();
 }
+
+#[test]
+fn a_delegated_module_keeps_its_instances_without_a_pending_plan_or_a_new_revision() {
+    let consul = Consul::start();
+    let register = |number: u8| consul.register("web", &format!("w{number}"), &format!("10.0.0.{number}"));
+    (1..=3).for_each(register);
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let [module, device, notifications] = ["module", "device", "notifications"].map(|name| site.path().join(name));
+    fs::create_dir(&module).unwrap();
+    fs::create_dir(&device).unwrap();
+    let write_module = |prefix: &str| {
+        let text = format!(
+            r#"variable "services" {{}}
+            resource "terraform_data" "server" {{
+              for_each = var.services
+              provisioner "local-exec" {{ command = "touch {}/{prefix}${{each.value.id}}" }}
+            }}"#,
+            device.display()
+        );
+        fs::write(module.join("main.tf"), text).unwrap();
+    };
+    write_module("");
+    site.shape.in_cluster = String::from("executors = \"members\"");
+    site.shape.more = format!(
+        r#"consul {{ address = "{}" }}
+        buffer_period {{ min = "2s" }}
+        notify "file" {{
+          on      = ["behind", "in-sync", "approval"]
+          command = {}
+        }}
+        task {{
+          name               = "lb"
+          module             = {}
+          approval           = "destroy"
+          max_change_percent = 30
+          guard_mode         = "keep"
+          run_on {{ ids = ["a3"] }}
+          condition "services" {{ names = ["web"] }}
+        }}"#,
+        consul.address(),
+        json!(["sh", "-c", "echo $(cat) >> $0", notifications]),
+        json!(module)
+    );
+    site.bootstrap();
+    let task = |site: &Site| {
+        site[1].get("/v1/cluster/tasks").map(|it| it.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+    };
+    let has_applied = |site: &Site, id: &str| device.join(id).exists() && task(site)["run"].is_null();
+    until("the first apply", || has_applied(&site, "w3"));
+
+    for id in ["w1", "w2", "w3"] {
+        consul.deregister(id);
+    }
+    register(4);
+    until("the replacement is applied", || has_applied(&site, "w4"));
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    write_module("edited-");
+    register(5);
+    until("the next leader applies the stored module", || has_applied(&site, "w5"));
+
+    write_module("");
+    consul.deregister("w4");
+    until("the plan is discarded", || task(&site)["activity"].to_string().contains("its plan needs approval"));
+    assert_eq!(site[1].get("/v1/tasks/lb/plan").unwrap().status, 404);
+    let state = site[1].get("/v1/cluster/state/lb").unwrap().body;
+    assert!((1..=5).all(|number| state.contains(&format!("\"w{number}."))), "{state}");
+    let sent = fs::read_to_string(&notifications).unwrap();
+    for line in sent.lines() {
+        let text = serde_json::from_str::<Value>(line).unwrap()["text"].to_string();
+        assert!(text.ends_with("run: quorate task inspect lb\""), "{sent}");
+    }
+    assert!(!sent.is_empty());
+    site.end();
+}

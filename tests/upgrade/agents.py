@@ -293,13 +293,13 @@ REPEATS = 'condition "members" {}\n drift {\n every = "10s"\n action = "correct"
 
 def cluster_version(program: Path) -> int:
     """The newest cluster version of a program, known by a command or setting that came with it."""
-    with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
-        file.write(f'task {{\n name = "t"\n command = ["true"]\n {REPEATS}\n}}\n')
-        file.flush()
-        words = ["config", "check", "-config-file", file.name]
-        check = subprocess.run([program, *words], capture_output=True, check=False)
-    if check.returncode == 0:
-        return 10
+    for version, settings in ((11, 'guard_mode = "block"'), (10, REPEATS)):
+        with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
+            file.write(f'task {{\n name = "t"\n command = ["true"]\n {settings}\n}}\n')
+            file.flush()
+            words = ["config", "check", "-config-file", file.name]
+            if subprocess.run([program, *words], capture_output=True, check=False).returncode == 0:
+                return version
     if b"-exclude" in subprocess.run([program, "ready", "-h"], capture_output=True, check=False).stdout:
         return 9
     if b"-encrypt-file" in subprocess.run([program, "start", "-h"], capture_output=True, check=False).stdout:

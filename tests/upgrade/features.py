@@ -190,14 +190,16 @@ class Trial:
         file = self.site.dir / "repeats.hcl"
         # Below version 7, every deployment is refused, whatever its settings.
         submit = ("task", "deploy" if self.old_version >= 7 else "create", "-auto-approve", "-task-file", str(file))
-        for settings, key in (
-            ('command = ["true"]\n changes = true\n condition "services" { names = ["web"] }', "`changes"),
-            ('command = ["true"]\n condition "services" { names = ["web"] weights = true }', "`weights"),
-            ('module = "example/pool/null"\n refresh = false', "`refresh"),
-            (f'command = ["true"]\n {REPEATS}', "`drift"),
+        on_web = 'command = ["true"]\n condition "services" { names = ["web"] }'
+        for settings, key, since in (
+            (f'{on_web}\n min_instances = 1\n guard_mode = "keep"', "`guard_mode", 11),
+            (f"{on_web}\n changes = true", "`changes", 10),
+            ('command = ["true"]\n condition "services" { names = ["web"] weights = true }', "`weights", 10),
+            ('module = "example/pool/null"\n refresh = false', "`refresh", 10),
+            (f'command = ["true"]\n {REPEATS}', "`drift", 10),
         ):
             file.write_text(f'task {{\n name = "repeats"\n {settings}\n}}\n')
-            if self.old_version < 10:
+            if self.old_version < since:
                 refusal = leader.command(*submit)
                 said = refusal.stdout + refusal.stderr
                 require(refusal.returncode != 0 and "a1" in said and key in said, f"it is refused: {refusal}")

@@ -208,7 +208,7 @@ export function taskPage(name, initialTab, context) {
       task.enabled ? button("Run now", () => act({
         title: `Run ${name} now?`, text: running ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
         button: "Start run", method: "POST", path: `${path}/run`, done: `Requested a run of ${name}`,
-        ...guard && { title: `Override the guard of ${name}?`, text: `A guard blocks this task: ${guard.text}.`, button: "Override guard" },
+        ...guard && { title: `Override the guard of ${name}?`, text: `The guard has tripped: ${guard.text}.`, button: "Override guard" },
       })) : null,
       definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
       running ? button("Cancel run", () => cancelRun(name, task.grace).then(refresh)) : null,

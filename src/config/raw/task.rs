@@ -74,6 +74,7 @@ raw! {
         run_on: RawRunOn = "run_on",
         min_instances: u32 = "min_instances",
         max_change_percent: u8 = "max_change_percent",
+        guard_mode: String = "guard_mode",
         warn_behind: Duration = "warn_behind",
         skip_unchanged: bool = "skip_unchanged",
         ignore_data_sources: bool = "ignore_data_sources",

@@ -47,6 +47,7 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         ignores_data_sources: task.ignore_data_sources.as_ref().is_some_and(|it| it.value),
         lists_changes: task.changes.as_ref().is_some_and(|it| it.value),
         skips_refresh: task.refresh.as_ref().is_some_and(|it| !it.value),
+        keeps_instances: keeps_instances(task, problems),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
         ..RunOptions::default()
     }
@@ -66,6 +67,21 @@ fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> 
         problems.add(diagnostic.at(&raw.span, "expected \"mark\" or \"hold\"").help(help));
     }
     raw.value == "hold"
+}
+
+/// Whether `guard_mode` is "keep".
+fn keeps_instances(task: &RawTask, problems: &mut Diagnostics) -> bool {
+    let Some(raw) = &task.guard_mode else { return false };
+    let is_keep = raw.value == "keep";
+    if !is_keep && raw.value != "block" {
+        let diagnostic = Diagnostic::error(format!("invalid `guard_mode` value {:?}", raw.value));
+        let help = "while a guard trips, \"block\" stops the task, and \"keep\" withholds only the removals";
+        problems.add(diagnostic.at(&raw.span, "expected \"block\" or \"keep\"").help(help));
+    } else if is_keep && task.min_instances.is_none() && task.max_change_percent.is_none() {
+        let warning = Diagnostic::warning("`guard_mode` has no effect on a task without a guard");
+        problems.add(warning.at(&raw.key, "no instance is kept").help("set `min_instances`"));
+    }
+    is_keep
 }
 
 /// Whether `skip_unchanged` is turned off. A command runs for every trigger either way.

@@ -117,6 +117,8 @@ pub(super) fn required_reads(
     state: &State,
 ) -> RequiredReads {
     let lacks_module = state.term.revisions.for_run(run).is_some_and(|revision| revision.module.is_none());
+    // A new revision must wait for a guard.
+    let picks_up_edits = picks_up_edits && !state.tasks.view().has_kept_instances(run);
     let module = match submission {
         _ if state.settings.mode != Mode::Daemon => None,
         Some(_) if !leader_info(state).stores_modules => None,

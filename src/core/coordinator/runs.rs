@@ -348,6 +348,8 @@ impl Runs {
             return state.emit(Output::Reply(id, Reply::NotLeader));
         };
         match call {
+            // An approval overrides the guard, so it must not apply a plan with kept instances.
+            Call::StorePlan { .. } if state.tasks.view().has_kept_instances(run) => {}
             Call::StorePlan { plan, .. } => {
                 let Some(record) = PLAN.decode(&plan) else {
                     return state.emit(Output::Reply(id, Reply::Rejected("the plan cannot be read".to_owned())));

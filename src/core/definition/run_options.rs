@@ -79,6 +79,9 @@ pub struct RunOptions {
     /// Whether a module applies an ordinary change without reading its resources first.
     #[serde(skip_serializing_if = "is_false")]
     pub skips_refresh: bool,
+    /// Whether a guard withholds only the removal of missing instances, instead of blocking the task.
+    #[serde(skip_serializing_if = "is_false")]
+    pub keeps_instances: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

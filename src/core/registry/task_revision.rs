@@ -23,7 +23,7 @@ const LISTING_MAX: usize = 200;
 /// The nested objects in a definition's JSON whose keys are task-level keys in the configuration.
 const FLATTENED_KEYS: [&str; 6] = ["work", "terraform", "command", "run", "guards", "review"];
 /// Maps JSON keys to their configuration names, where the two differ.
-const CONFIG_KEY_NAMES: [(&str, &str); 11] = [
+const CONFIG_KEY_NAMES: [(&str, &str); 12] = [
     ("argv", "command"),
     ("env", "run_env"),
     ("inputs", "module_input"),
@@ -35,6 +35,7 @@ const CONFIG_KEY_NAMES: [(&str, &str); 11] = [
     ("ignores_data_sources", "ignore_data_sources"),
     ("lists_changes", "changes"),
     ("skips_refresh", "refresh"),
+    ("keeps_instances", "guard_mode"),
 ];
 
 /// The hash of each key, variable and file that differs between two revisions. `None` if the item is absent or its hash

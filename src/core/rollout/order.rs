@@ -5,7 +5,7 @@
 //! (`choice.rs`). This only affects the choice of inputs, so no task waits for another task's run to finish.
 //!
 //! Pools are tracked here even outside of a chain, because they need the same record of applied instances
-//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`).
+//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`) or `guard_mode = "keep"` (`kept.rs`).
 //!
 //! # Invariant
 //!
@@ -16,6 +16,7 @@
 mod changes;
 mod choice;
 mod fallback;
+mod kept;
 mod position;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,10 +31,13 @@ pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
 use self::fallback::{Fallbacks, inherited_instances};
+pub(crate) use self::kept::KeptInstances;
 use self::position::{ChainPosition, chain_positions, needs_position};
 use super::Outputs;
 use super::instances::{IdSet, Instances};
-use super::progress::{self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, ListedInstance, Provenance};
+use super::progress::{
+    self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, KeepHashes, ListedInstance, Provenance,
+};
 use crate::definition::{Data, Instance, Query, QueryResult, TaskSpec};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
@@ -223,22 +227,36 @@ impl RolloutOrder {
         }
     }
 
-    /// Records that an attempt started with the chosen instances. A destroy attempt has no instances.
-    pub fn begin_attempt(&mut self, task: &TaskName, run: RunId, is_destroy: bool) {
+    /// Records that an attempt started with the chosen instances, or with `kept`. A destroy attempt has no instances.
+    pub(crate) fn begin_attempt(
+        &mut self,
+        task: &TaskName,
+        run: RunId,
+        is_destroy: bool,
+        kept: Option<&KeptInstances>,
+        hashes: Option<KeepHashes>,
+    ) {
         let Some(node) = self.nodes.get_mut(task) else { return };
-        node.running_attempt = Some(InputTimes {
-            chosen_at: self.now,
-            deferred_since: node.choice.as_ref().and_then(ChosenInstances::deferred_since),
-            replaced_count: node.next_replaced_count(),
-        });
+        let (deferred_since, replaced_count) = match kept {
+            // The removals are withheld since an unknown time, and the guard still compares with the same apply.
+            Some(_) => (Some(Duration::ZERO), node.last_success.map_or(0, |it| it.replaced_count)),
+            None => (node.choice.as_ref().and_then(ChosenInstances::deferred_since), node.next_replaced_count()),
+        };
+        node.running_attempt = Some(InputTimes { chosen_at: self.now, deferred_since, replaced_count });
         let node = &self.nodes[task];
         let instances = match &node.choice {
-            Some(choice) if !is_destroy => choice.by_query.clone(),
+            Some(choice) if !is_destroy => choice.or_kept(kept).0.clone(),
             _ => Vec::new(),
         };
-        let upstream_successes = self.successes(&node.position.after);
-        let attempt =
-            ChainAttempt { run, instances, upstream_successes, outputs: None, unknown: UnknownFields::default() };
+        let attempt = ChainAttempt {
+            run,
+            instances,
+            upstream_successes: self.successes(&node.position.after),
+            outputs: None,
+            hashes,
+            keeps_baseline: kept.is_some(),
+            unknown: UnknownFields::default(),
+        };
         self.update(task, |progress| progress.begin_attempt(attempt));
     }
 
@@ -393,8 +411,13 @@ impl RolloutOrder {
     /// Returns the tasks that may run before a task triggered at `triggered_at`: those whose outputs it consumes, and
     /// their ancestors. Each gets one attempt, so continuous changes cannot starve the task. None of them may delay a
     /// removal.
-    pub fn upstream_tasks_to_wait_for(&self, task: &str, triggered_at: Duration) -> impl Iterator<Item = &TaskName> {
-        let node = self.nodes.get(task).filter(|node| !node.choice.as_ref().is_some_and(ChosenInstances::has_removals));
+    pub(crate) fn upstream_tasks_to_wait_for(
+        &self,
+        task: &str,
+        kept: Option<&KeptInstances>,
+        triggered_at: Duration,
+    ) -> impl Iterator<Item = &TaskName> {
+        let node = self.nodes.get(task).filter(|node| !node.choice.as_ref().is_some_and(|it| it.has_removals(kept)));
         let has_tried =
             move |node: &DependencyNode| node.last_attempt.is_some_and(|times| times.chosen_at >= triggered_at);
         let providers = node.into_iter().flat_map(|node| &node.position.output_providers);
@@ -554,7 +577,7 @@ impl RolloutOrder {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.progress.epoch = self.epoch.0;
         node.update(change);
-        if self.has_current_positions && !node.position.is_pool {
+        if self.has_current_positions && !node.position.is_pool && !node.position.keeps_instances {
             node.progress.clear_last_applied();
         }
         self.outdated.extend(node.position.dependents.iter().cloned());

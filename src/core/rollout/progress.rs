@@ -1,4 +1,5 @@
-//! What a pool, a chained task or a task with `changes` has applied, stored in the register `progress/<task>`.
+//! What a pool, a chained task, or a task with `changes` or `guard_mode = "keep"` has applied, stored in the register
+//! `progress/<task>`.
 //!
 //! An unsuccessful apply may have made any subset of its changes. An instance is therefore *certain* if it was in the
 //! last successful apply and in every apply since, and *possible* if it was in any of them.
@@ -57,6 +58,12 @@ pub struct DependencyProgress {
     /// an older version preserves this field across later successes, so it is valid only for the recorded run.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_success: Option<(Option<RunId>, InstancesByQuery)>,
+    /// The instances of the last success without kept instances, if there was one with them since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) baseline: Option<InstancesByQuery>,
+    /// The input hashes of the last success.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) hashes: Option<KeepHashes>,
     /// The attempt whose outcome is not yet known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) attempt: Option<ChainAttempt>,
@@ -87,8 +94,20 @@ pub(super) struct ChainAttempt {
     pub(super) upstream_successes: BTreeMap<TaskName, RunId>,
     /// The reported outputs. They take effect only if the attempt succeeds.
     pub(super) outputs: Option<Arc<Outputs>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hashes: Option<KeepHashes>,
+    /// Whether the attempt runs under a guard, so that its success does not move the baseline.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) keeps_baseline: bool,
     #[serde(flatten)]
     pub(super) unknown: UnknownFields,
+}
+
+/// The hashes of an attempt's inputs. Only a task with `guard_mode = "keep"` stores them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeepHashes {
+    pub(crate) all: u64,
+    pub(crate) kv_and_catalog: u64,
 }
 
 /// The effect of an attempt on the network.
@@ -136,9 +155,14 @@ impl DependencyProgress {
         }
     }
 
-    /// Drops the copy for [`Self::last_applied`], which only pools need.
+    /// Drops the copy for [`Self::last_applied`], which only pools and tasks that keep instances need.
     pub(super) fn clear_last_applied(&mut self) {
         self.at_success = None;
+    }
+
+    /// Whether the last success or the current attempt ran with kept instances.
+    pub(super) fn may_have_kept(&self) -> bool {
+        self.baseline.is_some() || self.attempt.as_ref().is_some_and(|attempt| attempt.keeps_baseline)
     }
 
     fn save_last_applied(&mut self) {
@@ -188,15 +212,18 @@ impl DependencyProgress {
             self.possible = group_by_query(self.possibly_applied());
         }
         let Some(attempt) = self.attempt.take() else { return };
-        if effect == Effect::Applied {
-            self.success = Some(attempt.run);
-            self.outputs = attempt.outputs;
-        }
         if matches!(effect, Effect::Applied | Effect::Confirmed) {
+            let baseline = self.baseline.take();
+            self.baseline = attempt.keeps_baseline.then(|| baseline.or_else(|| self.last_applied().cloned())).flatten();
+            self.hashes = attempt.hashes;
             self.provenance = Provenance::Success;
             self.certain = ids(&attempt.instances);
             self.possible = attempt.instances;
             self.at_success = None;
+        }
+        if effect == Effect::Applied {
+            self.success = Some(attempt.run);
+            self.outputs = attempt.outputs;
         }
         if effect != Effect::None {
             self.handled_successes = attempt.upstream_successes;
@@ -212,6 +239,7 @@ impl DependencyProgress {
             certain: IdSet::default(),
             possible: Vec::new(),
             at_success: None,
+            baseline: self.may_have_kept().then(Vec::new),
             attempt: None,
             ..self.clone()
         }

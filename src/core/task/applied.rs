@@ -49,6 +49,8 @@ pub(super) struct Triggers {
     pub(super) runs_only_on_schedule: bool,
     /// What requires a run even if the desired state is unchanged: an earlier task, drift or a confirmed plan.
     pub(super) forced_run_reason: Option<SyncDifference>,
+    /// Whether the device may have instances that a guard kept. The desired state does not cover them.
+    pub(super) may_have_kept: bool,
 }
 
 /// Why a task is not in sync.
@@ -176,6 +178,7 @@ impl<'a> AppliedState<'a> {
             .forced_run_reason
             .or_else(|| triggers.changed_since(self.success.desired))
             .or_else(|| triggers.changed_since(self.running?.desired))
+            .or(triggers.may_have_kept.then_some(SyncDifference::Inputs))
     }
 
     /// Returns the result of the latest comparison, or `None` if the task is in sync.

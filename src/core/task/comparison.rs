@@ -10,6 +10,7 @@ use super::task_state::{Moment, TaskState};
 use super::{DesiredState, SyncDifference, Trigger};
 use crate::definition::spec::Condition;
 use crate::definition::{Query, TaskSpec};
+use crate::rollout::KeptInstances;
 use crate::rules::{Rule, Rules};
 
 /// Derives the desired state of tasks from the current inputs.
@@ -31,14 +32,19 @@ impl SyncCheck<'_> {
             desired: self.desired_state(task_state, &task_state.definition.spec),
             runs_only_on_schedule: task_state.definition.spec.runs_only_on_schedule(),
             forced_run_reason: self.forced_run_reason(task_state),
+            may_have_kept: self.sources.order.may_have_kept(task_state.name()),
         };
-        if let Some(results) = self.recover_applied_instances(task_state, triggers.desired) {
+        if !triggers.may_have_kept
+            && let Some(results) = self.recover_applied_instances(task_state, triggers.desired)
+        {
             task_state.history.last_success_mut().results = Some(results);
         }
         let has_upstream_trigger = self.sources.order.has_pending_trigger(task_state.name());
         if let Some(run) = &mut task_state.run {
             let basis = &mut run.attempt.basis;
-            if has_upstream_trigger || triggers.changed_since(basis.desired).is_some() {
+            if self.sources.order.kept_attempt(&task_state.definition.spec.name, run.id).is_some() {
+                basis.outdated_since = task_state.history.saved().sync.differs_since;
+            } else if has_upstream_trigger || triggers.changed_since(basis.desired).is_some() {
                 basis.outdated_since.get_or_insert(Timestamp::from_time(at.wall));
             } else {
                 basis.outdated_since = None;
@@ -56,12 +62,16 @@ impl SyncCheck<'_> {
             return false;
         }
         let spec = &task_state.definition.spec;
-        let is_same = self.sources.inputs_for(spec).hash(spec) == inherited_hash;
+        let has_kept = self.sources.order.latest_has_kept(task_state.name());
+        let kept = has_kept.then(|| self.sources.order.kept_instances(task_state.name())).flatten();
+        let is_same =
+            has_kept == kept.is_some() && self.sources.run_inputs(spec, kept.as_ref()).hash(spec) == inherited_hash;
         let needs_run =
             self.sources.order.has_pending_trigger(task_state.name()) || task_state.history.attempts().has_stale_run();
-        let is_trigger_satisfied = is_same && task_state.requests.tickets.is_empty() && !needs_run;
+        // The guard may no longer trip, and then only another run removes the kept instances.
+        let is_trigger_satisfied = is_same && !has_kept && task_state.requests.tickets.is_empty() && !needs_run;
         if is_same {
-            let basis = self.attempt_basis(task_state, spec, at);
+            let basis = self.attempt_basis(task_state, spec, kept.as_ref(), at);
             match &mut task_state.run {
                 Some(run) => run.attempt.basis = basis,
                 None => task_state.history.confirm_applied(basis),
@@ -71,13 +81,25 @@ impl SyncCheck<'_> {
         task_state.pending.take_if(|pending| is_trigger_satisfied && pending.trigger == Trigger::Failover).is_some()
     }
 
-    /// Returns what an attempt with this definition would apply if it started now.
-    pub(super) fn attempt_basis(self, task_state: &TaskState, spec: &TaskSpec, at: Moment) -> AttemptBasis {
-        let uses_instances = spec.queries().iter().any(Query::lists_instances);
+    /// Returns what an attempt with this definition would apply if it started now. With `kept`, its success neither
+    /// moves the guard's baseline nor puts the task in sync.
+    pub(super) fn attempt_basis(
+        self,
+        task_state: &TaskState,
+        spec: &TaskSpec,
+        kept: Option<&KeptInstances>,
+        at: Moment,
+    ) -> AttemptBasis {
+        let history = task_state.history.saved();
+        let instances = match kept {
+            Some(_) => history.last_success.instances.clone(),
+            None => spec.queries().iter().any(Query::lists_instances).then(|| self.sources.instances(spec)),
+        };
         AttemptBasis {
             desired: Some(self.desired_state(task_state, spec)),
-            instances: uses_instances.then(|| self.sources.instances(spec)),
-            results: Some(self.results_with_instances(spec)),
+            instances,
+            results: Some(self.results_with_instances(spec, kept)),
+            outdated_since: kept.and(history.sync.differs_since),
             inputs_taken_at: Some(at.mono),
             ..AttemptBasis::default()
         }
@@ -128,11 +150,11 @@ impl SyncCheck<'_> {
             .iter()
             .all(|query| !query.lists_instances() || watched_queries.contains(query));
         let is_same = applied.watched_data_hash == current.watched_data_hash && applied.revision == current.revision;
-        (watches_all && is_same).then(|| self.results_with_instances(spec))
+        (watches_all && is_same).then(|| self.results_with_instances(spec, None))
     }
 
-    fn results_with_instances(self, spec: &TaskSpec) -> InstanceResults {
-        let results = self.sources.inputs_for(spec).data.into_iter();
+    fn results_with_instances(self, spec: &TaskSpec, kept: Option<&KeptInstances>) -> InstanceResults {
+        let results = self.sources.run_inputs(spec, kept).data.into_iter();
         results.filter(|(query, _)| query.lists_instances()).map(|(_, data)| data).collect()
     }
 }

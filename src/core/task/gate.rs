@@ -12,7 +12,7 @@ use super::scheduler::Scheduler;
 use super::sources::Sources;
 use super::task_state::{BufferState, Moment, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
-use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards};
+use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards, keep};
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
@@ -37,6 +37,10 @@ pub(super) fn update(
     scheduler: &mut Scheduler,
     at: Moment,
 ) -> bool {
+    let keeping = keep::decide(&task_states[id], sources, holds);
+    if keeping.is_some() || task_states[id].keeping.is_some() {
+        task_states.update(id, |task_state| keep::store(task_state, keeping, at));
+    }
     let find_and_store = |task_states: &mut TaskStates, scheduler: &Scheduler| {
         let gate = Gate { task_states, sources, holds, scheduler };
         let obstacles = gate.find_obstacles(&task_states[id], at);
@@ -193,7 +197,8 @@ impl Gate<'_> {
             };
             is_same_cause || order.share_pending_trigger(task_state.name(), other.name())
         };
-        let mut upstream_tasks = order.upstream_tasks_to_wait_for(task_state.name(), pending.first_fired_at);
+        let mut upstream_tasks =
+            order.upstream_tasks_to_wait_for(task_state.name(), task_state.kept_instances(), pending.first_fired_at);
         let runs_first = |other: &TaskState| {
             is_about_to_run(other)
                 && applies_same_change(other)
@@ -222,8 +227,11 @@ impl Gate<'_> {
             else {
                 return true;
             };
-            let upstream_tasks =
-                self.sources.order.upstream_tasks_to_wait_for(task_state.name(), pending.first_fired_at);
+            let upstream_tasks = self.sources.order.upstream_tasks_to_wait_for(
+                task_state.name(),
+                task_state.kept_instances(),
+                pending.first_fired_at,
+            );
             stack.extend(upstream_tasks.filter_map(|task| self.task_states.get(task)));
         }
         false

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use super::keep::Keeping;
 use super::sources::Sources;
 use super::task_state::{Moment, TaskState};
 use super::{AcceptedLoss, Obstacle, ObstacleKind};
@@ -47,7 +48,15 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let mut expected = instances.clone();
     if !deferred.is_empty() {
         let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
-        expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
+        let discovered = results.flat_map(|result| &result.hashes).map(|(name, _)| *name);
+        if spec.run.keeps_instances {
+            // What the chain retains must not release the guard, or each run would add to the baseline.
+            let placeholders = sources.order.placeholders(task_state.name());
+            expected.retain(|it| {
+                success.baseline().is_some_and(|baseline| baseline.contains(it)) && !placeholders.contains(it)
+            });
+        }
+        expected.extend(discovered);
     }
     let min = min_instances(spec);
     // A guard override propagates to the upstream task, whose success triggers this one again.
@@ -62,7 +71,9 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         let (live, stale_count) = (instances_are(live_count), it.len() - live_count);
         Some(format!("only {live} available and min_instances is {min}, not counting {stale_count} from stale sources"))
     };
-    let text = if let Some(text) = shortage(&instances) {
+    let text = if let Some(text) =
+        shortage(&instances).or_else(|| spec.run.keeps_instances.then(|| shortage(&expected))?)
+    {
         if shortage(&expected).is_none() {
             let pending_changes: Vec<String> = deferred.iter().map(ToString::to_string).collect();
             return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
@@ -77,7 +88,8 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
             "{removed_count} of {total} previously applied instances are missing and max_change_percent is {percent}"
         )
     };
-    let text = format!("{text}. {}", override_warning(task_state, sources));
+    let text =
+        format!("{text}. {}. {}", consequence(task_state, &expected, sources), override_warning(task_state, sources));
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
 }
 
@@ -96,6 +108,28 @@ pub(super) fn override_effect(removed_count: usize) -> String {
     }
 }
 
+/// Explains what happens to the device while the guard trips. `listed` has the hashed names of the sources' instances.
+fn consequence(task_state: &TaskState, listed: &BTreeSet<u64>, sources: &Sources) -> String {
+    let why_blocked = match &task_state.keeping {
+        Some(Keeping::Active(_)) => {
+            return "The task keeps the missing instances and adds new ones, until enough instances are back"
+                .to_owned();
+        }
+        Some(Keeping::Blocked(reason)) => format!("`guard_mode = \"keep\"` does not apply, because {reason}. "),
+        None => String::new(),
+    };
+    let mut applied = task_state.history.saved().last_success.baseline().cloned().unwrap_or_default();
+    if sources.order.may_have_kept(task_state.name()) {
+        applied.extend(sources.order.last_applied(task_state.name()).flat_map(|(_, it)| it).map(hashed_name));
+    }
+    let waiting = match listed.difference(&applied).count() {
+        0 => String::new(),
+        1 => "1 new instance is waiting. ".to_owned(),
+        count => format!("{count} new instances are waiting. "),
+    };
+    format!("{waiting}{why_blocked}The task resumes when enough instances are back")
+}
+
 /// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
 fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
     let effect = override_effect(removed_count(task_state, sources));
@@ -104,9 +138,7 @@ fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
     } else {
         "use it only if that is intended".to_owned()
     };
-    format!(
-        "The task resumes when enough instances are back. `task run` overrides the guard and {effect}, so {precaution}"
-    )
+    format!("`task run` overrides the guard and {effect}, so {precaution}")
 }
 
 fn instances_are(count: usize) -> String {

@@ -44,10 +44,13 @@ impl Outbox {
         }
         let blocker = task_state.long_lived_obstacle().filter(|it| !it.is_intentional()).cloned();
         let blocker = blocker.or_else(|| task_state.progress().filter(|it| it.kind == ObstacleKind::NoExecutor));
+        let keeping_guard = task_state.keeping_guard().filter(|_| blocker.is_none()).cloned();
+        let summary = if keeping_guard.is_some() { "task is out of sync" } else { "task cannot run" };
+        let blocker = blocker.or(keeping_guard);
         let (level, text) =
             match (std::mem::replace(&mut task_state.logged_obstacle, blocker), &task_state.logged_obstacle) {
                 (previous, Some(current)) if previous.as_ref() != Some(current) => {
-                    (Level::Warn, format!("task cannot run: {current}"))
+                    (Level::Warn, format!("{summary}: {current}"))
                 }
                 (Some(previous), None) => (Level::Info, format!("obstacle cleared: {}", previous.kind.name())),
                 _ => return false,

@@ -78,6 +78,7 @@ pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
         (spec.run.lists_changes, Feature::InstanceChanges),
         (spec.services().any(Services::has_weights), Feature::Weights),
         (spec.run.skips_refresh, Feature::SkippedRefresh),
+        (spec.run.keeps_instances, Feature::KeptInstances),
     ];
     features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
 }
@@ -230,6 +231,7 @@ impl Scheduler {
         at: Moment,
     ) -> Option<StartAttempt> {
         let epoch = self.lease?;
+        let mut inputs = sources.run_inputs(task_state.next_spec(), task_state.kept_instances());
         let mut one_off = task_state.one_off.take();
         let manual = one_off.as_mut().and_then(|one_off| one_off.manual.take());
         let spec = one_off.as_ref().map_or(&task_state.definition.spec, |one_off| &one_off.spec).clone();
@@ -245,7 +247,6 @@ impl Scheduler {
                 Run::new(self.new_run_id(), trigger, epoch, task_state.schedule.start_time(trigger, at))
             }
         };
-        let mut inputs = sources.inputs_for(&spec);
         if run.kind == RunKind::Terraform {
             inputs.own_outputs = sources.order.outputs(&spec.name).cloned();
         }
@@ -259,7 +260,8 @@ impl Scheduler {
             task_state.add_change(trigger, None, false, at);
         }
         let run = task_state.run.as_ref()?;
-        let instance_changes = sources.instance_changes(task_state).filter(|_| run.kind.applies()).map(Arc::new);
+        let kept = task_state.kept_instances().filter(|_| !run.kind.is_one_off());
+        let instance_changes = sources.instance_changes(task_state, kept).filter(|_| run.kind.applies()).map(Arc::new);
         // The fingerprint does not cover the lists.
         let may_skip = instance_changes.as_ref().is_none_or(|changes| changes.is_empty());
         Some(StartAttempt {

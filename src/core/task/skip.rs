@@ -22,7 +22,8 @@ pub(super) fn tick_needs_run(task_state: &TaskState, sources: &Sources) -> bool 
     // A task with a pending plan is also out of sync, but another run would only replace that plan.
     let is_out_of_sync =
         !history.latest_run_only_planned() && (attempts.has_run_since_success() || history.saved().sync.needs_run());
-    runs_at_every_tick || has_new_inputs || is_state_uncertain || is_out_of_sync
+    let must_remove_kept = task_state.keeping.is_none() && sources.order.may_have_kept(&spec.name);
+    runs_at_every_tick || has_new_inputs || must_remove_kept || is_state_uncertain || is_out_of_sync
 }
 
 /// Returns the fingerprint for which the starting attempt can be skipped, or `None` if it must run.
@@ -41,6 +42,11 @@ pub(super) fn fingerprint(
         _ if is_repeat || is_required => false,
         Trigger::Failover => !settings.run_all_on_failover,
         Trigger::Reload => true,
+        Trigger::Schedule => {
+            task_state.definition.spec.module().is_some()
+                && task_state.kept_inputs().is_some_and(|it| it.are_applied)
+                && !task_state.history.attempts().includes_manual_edit
+        }
         trigger => trigger.is_condition_change() && may_skip_change(task_state),
     };
     if may_skip { task_state.history.latest_success_fingerprint() } else { None }

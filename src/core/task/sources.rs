@@ -15,7 +15,7 @@ use super::task_states::TaskStates;
 use crate::definition::fingerprint::digest;
 use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, Site, TaskSpec};
 use crate::rollout::wait::Waits;
-use crate::rollout::{ChangedInputs, InstanceChanges, RolloutOrder};
+use crate::rollout::{ChangedInputs, InstanceChanges, KeptInstances, RolloutOrder};
 use crate::task::task_state::TaskState;
 use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
@@ -215,9 +215,20 @@ impl Sources {
         }
     }
 
+    /// Like [`Self::inputs_for`], with `kept` in place of the listed instances.
+    pub(super) fn run_inputs(&self, spec: &TaskSpec, kept: Option<&KeptInstances>) -> Inputs {
+        let mut inputs = self.inputs_for(spec);
+        inputs.data.extend(kept.into_iter().flat_map(KeptInstances::results));
+        inputs
+    }
+
     /// Returns the instances that the current or next attempt must add and remove, if the task has `changes`.
-    pub(super) fn instance_changes(&self, task_state: &TaskState) -> Option<InstanceChanges> {
-        self.order.instance_changes(&task_state.definition.spec, super::incremental::adds_all(task_state))
+    pub(super) fn instance_changes(
+        &self,
+        task_state: &TaskState,
+        kept: Option<&KeptInstances>,
+    ) -> Option<InstanceChanges> {
+        self.order.instance_changes(&task_state.definition.spec, kept, super::incremental::adds_all(task_state))
     }
 
     /// Returns an obstacle for the first input that a task is missing.

@@ -28,6 +28,7 @@ use super::assigner::NoExecutor;
 use super::conflicts::KeyConflict;
 use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
+use super::keep::{Keeping, KeptInputs};
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Inputs, Trigger, TriggerTimes};
@@ -38,6 +39,7 @@ use crate::definition::fingerprint::{Fingerprint, digest};
 use crate::definition::spec::{Buffer, Guards, TaskSpec};
 use crate::definition::{MODULE_HASH_LEN, Query, Site};
 use crate::revision::RevisionId;
+use crate::rollout::{KeepHashes, KeptInstances};
 use crate::task::{
     AcceptedLoss, AppliedState, ChangedKind, DesiredState, Obstacle, ObstacleKind, RunId, RunKind, TaskName,
 };
@@ -175,6 +177,8 @@ pub(super) struct TaskState {
     pub(super) no_executor_reason: Option<NoExecutor>,
     /// The obstacles that were found in the last scheduling pass.
     pub(super) obstacles: Vec<Obstacle>,
+    /// What a tripped guard with `guard_mode = "keep"` did at the last scheduling pass.
+    pub(super) keeping: Option<Keeping>,
     /// The sites of a pool that were stale at the last scheduling pass.
     pub(super) stale_sites: Vec<Site>,
     /// The next time that an obstacle clears or a window opens or closes.
@@ -269,6 +273,8 @@ pub(super) struct LastRun {
     /// How long this leader's latest successful run with all instances took. A repeat has no event, and incremental runs
     /// can displace those of all others.
     pub(super) full_run_time: Option<Duration>,
+    /// The hashes of the inputs, if the run had kept instances and its plan needed approval.
+    pub(super) discarded_inputs: Option<KeepHashes>,
 }
 
 impl TaskState {
@@ -296,6 +302,7 @@ impl TaskState {
             parked_until: None,
             no_executor_reason: None,
             obstacles: Vec::new(),
+            keeping: None,
             stale_sites: Vec::new(),
             next_obstacle_change: None,
             logged_obstacle: None,
@@ -357,6 +364,27 @@ impl TaskState {
             Some((ticket, accepted)) if self.is_request_pending(*ticket) => accepted,
             _ => &AcceptedLoss::Nothing,
         }
+    }
+
+    /// Returns the inputs of the task's automatic runs, if they pass a tripped guard.
+    pub(super) fn kept_inputs(&self) -> Option<&KeptInputs> {
+        if let Some(Keeping::Active(inputs)) = &self.keeping { Some(inputs) } else { None }
+    }
+
+    /// Returns the instances that the next run receives instead of the listed ones.
+    pub(super) fn kept_instances(&self) -> Option<&KeptInstances> {
+        self.kept_inputs().filter(|_| self.one_off.is_none())?.instances.as_ref()
+    }
+
+    /// Whether the task has applied everything except the removals that its guard withholds.
+    pub(super) fn has_applied_kept_inputs(&self) -> bool {
+        self.kept_inputs().is_some_and(|it| it.are_applied) && !self.history.saved().sync.needs_run()
+    }
+
+    /// Returns the guard that keeps the task out of sync while its runs continue.
+    pub(super) fn keeping_guard(&self) -> Option<&Obstacle> {
+        let is_keeping = self.kept_inputs().is_some() && self.history.saved().sync.differs_since.is_some();
+        self.obstacles.iter().find(|it| is_keeping && it.kind == ObstacleKind::Guard)
     }
 
     /// Whether an operator confirmed a plan that the next or current run applies.
@@ -520,7 +548,8 @@ impl TaskState {
     }
 
     fn is_repeat(&self, trigger: Trigger) -> bool {
-        trigger == Trigger::Drift && self.definition.spec.repeats() && self.applied().difference().is_none()
+        let is_applied = self.applied().difference().is_none() || self.has_applied_kept_inputs();
+        trigger == Trigger::Drift && self.definition.spec.repeats() && is_applied
     }
 
     /// Whether the current run, if it succeeds, leaves nothing to record or to pass on to other tasks.
@@ -538,7 +567,11 @@ impl TaskState {
         // A plan-only run ignores windows, so that operators can approve during the day what is applied at night.
         let needs_approval = self.definition.spec.run.review.approval == crate::definition::spec::Approval::Always;
         let is_plan_only = run == RunKind::Apply && needs_approval && !self.is_approved;
-        let is_bypassed = move |kind| self.waives(kind) || kind == ObstacleKind::Window && is_plan_only;
+        let is_bypassed = move |kind| match kind {
+            ObstacleKind::Window if is_plan_only => true,
+            ObstacleKind::Guard => self.kept_inputs().is_some(),
+            _ => self.waives(kind),
+        };
         self.obstacles.iter().filter(move |it| it.kind.blocks(run) && !is_bypassed(it.kind))
     }
 
@@ -646,7 +679,9 @@ impl TaskState {
         self.no_executor_reason = None;
         self.logged_obstacle = None;
         self.obstacles.clear();
+        self.keeping = None;
         self.stale_sites.clear();
+        self.last_run.discarded_inputs = None;
         self.last_run.conflicts.clear();
         self.last_run.inherited_run_inputs = None;
         self.history.attempts_mut().latest.end_lease();
@@ -698,6 +733,7 @@ impl TaskState {
         if run.kind.applies() {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             basis.follows_stale_runs = true;
+            self.last_run.discarded_inputs = None;
             let changes = self.history.attempts_mut().latest.start_attempt(inputs, inputs_version, run.attempt.number);
             run.input_changes = changes.map(Arc::new);
             self.history.sync_mut().inspected_instances_hash = None;

@@ -339,9 +339,11 @@ impl Tasks {
         let Some(id) = self.task_states.id_by_name_if(task, is_settled) else { return false };
         let task_state = &mut self.task_states[id];
         let sync_check = SyncCheck { sources: &self.sources, rules: self.rules };
-        let mut basis = sync_check.attempt_basis(task_state, &task_state.definition.spec, at);
+        let mut basis = sync_check.attempt_basis(task_state, &task_state.definition.spec, None, at);
         basis.fingerprint = fingerprint;
-        self.sources.order.begin_attempt(task, event.id, false);
+        let spec = &task_state.definition.spec;
+        let hashes = spec.run.keeps_instances.then(|| super::keep::hashes(spec, &self.sources.inputs_for(spec)));
+        self.sources.order.begin_attempt(task, event.id, false, None, hashes);
         self.sources.order.end_attempt(task, event.id, Effect::Confirmed);
         task_state.history.record_unneeded(event, basis);
         self.task_states.request_scheduling();
@@ -357,9 +359,11 @@ impl Tasks {
         };
         let task_state = &mut self.task_states[id];
         let is_held = self.holds.blocking_hold(task_state.name()).is_some();
+        let kept_inputs = self.sources.order.kept_attempt(task_state.name(), run);
         let mut completion = AttemptCompletion {
             task_state,
             is_held,
+            kept_inputs,
             run,
             at,
             scheduler: &mut self.scheduler,

@@ -93,7 +93,7 @@ fn changed_restriction(a: &TaskSpec, b: &TaskSpec) -> Option<&'static str> {
     let settings = [
         ("`approval`", a.run.review.approval != b.run.review.approval),
         ("the policy command", a.run.review.policy != b.run.review.policy),
-        ("a guard", a.guards != b.guards),
+        ("a guard", a.guards != b.guards || a.run.keeps_instances != b.run.keeps_instances),
         ("the windows", x.only_in != y.only_in || x.never_in != y.never_in),
         ("`targets`", x.targets != y.targets),
         ("`after`", x.after != y.after),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DependencyNode, RolloutOrder};
+use super::{DependencyNode, KeptInstances, RolloutOrder};
 use crate::definition::{Instance, Query, TaskSpec};
 use crate::ids::TaskName;
 use crate::rollout::instances::Instances;
@@ -41,9 +41,14 @@ impl InstanceChanges {
 impl RolloutOrder {
     /// Returns the lists for an attempt that starts now, or `None` if the task has no `changes` or a query response is
     /// missing. With `adds_all`, no instance counts as certain.
-    pub(crate) fn instance_changes(&self, task: &TaskSpec, adds_all: bool) -> Option<InstanceChanges> {
+    pub(crate) fn instance_changes(
+        &self,
+        task: &TaskSpec,
+        kept: Option<&KeptInstances>,
+        adds_all: bool,
+    ) -> Option<InstanceChanges> {
         let node = self.nodes.get(&task.name).filter(|_| task.run.lists_changes)?;
-        let choice = node.choice.as_ref()?;
+        let (instances, instance_ids) = node.choice.as_ref()?.or_kept(kept);
         let queries = task.input_service_queries();
         // An instance is listed once for each query and status that it had.
         let mut seen = BTreeSet::new();
@@ -54,8 +59,8 @@ impl RolloutOrder {
                 ChangedInstance { instance: entry.instance.clone(), user_meta: user_meta.unwrap_or_default() }
             })
         };
-        let added = entries(&choice.by_query).filter(|it| adds_all || !node.definitely_applied.contains(&it.id));
-        let removed = node.progress.possibly_applied().filter(|it| !choice.instance_ids.contains(&it.id));
+        let added = entries(instances).filter(|it| adds_all || !node.definitely_applied.contains(&it.id));
+        let removed = node.progress.possibly_applied().filter(|it| !instance_ids.contains(&it.id));
         Some(InstanceChanges {
             added: added.filter_map(&mut convert).collect(),
             removed: removed.filter_map(&mut convert).collect(),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
-use super::{ChangedInputs, DependencyNode, ResultsByQuery};
+use super::{ChangedInputs, DependencyNode, KeptInstances, ResultsByQuery};
 use crate::definition::{Data, Instance, Query, QueryResult};
 use crate::ids::TaskName;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
@@ -32,6 +32,8 @@ pub(super) struct ChosenInstances {
     pub(super) results: ResultsByQuery,
     pub(super) instance_ids: IdSet,
     pub(super) deferred: Vec<DeferredChanges>,
+    /// The removed instances that are retained only until their replacements arrive.
+    pub(super) placeholders: BTreeSet<InstanceId>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
     pub(super) undecided_upstream: Option<TaskName>,
     /// The earlier tasks that a restored task does not wait for, because they watch only sites that are down.
@@ -88,9 +90,14 @@ impl ChosenInstances {
         self.pending_removals.keys().filter(|id| self.instance_ids.contains(id)).count()
     }
 
-    /// Whether this choice drops an instance that the task may have applied.
-    pub(super) fn has_removals(&self) -> bool {
-        self.pending_removals.keys().any(|id| !self.instance_ids.contains(id))
+    /// Returns the instances of the next run: these, or those that a guard has combined with its kept ones.
+    pub(super) fn or_kept<'a>(&'a self, kept: Option<&'a KeptInstances>) -> (&'a InstancesByQuery, &'a IdSet) {
+        kept.map_or((&self.by_query, &self.instance_ids), |kept| (&kept.by_query, &kept.instance_ids))
+    }
+
+    /// Whether the next run drops an instance that the task may have applied.
+    pub(super) fn has_removals(&self, kept: Option<&KeptInstances>) -> bool {
+        self.pending_removals.keys().any(|id| !self.or_kept(kept).1.contains(id))
     }
 
     fn record_deferred(&mut self, blocking_task: &TaskName, is_removal: bool) {
@@ -156,6 +163,7 @@ impl<'a> Chooser<'a> {
         if !withheld.is_empty() && !departing.is_empty() {
             let moved = moved_instances(&departing, &discovered);
             let removed = departing.iter().filter(|it| !moved.contains(&it.id));
+            let for_downstream = retained.values().map(|it| it.id).collect_set();
             retain_last_instances(
                 node,
                 removed.filter_map(|it| node.assign_to_query(*it)),
@@ -163,6 +171,7 @@ impl<'a> Chooser<'a> {
                 &withheld,
                 &mut retained,
             );
+            choice.placeholders = &retained.values().map(|it| it.id).collect_set() - &for_downstream;
         }
         chosen.extend(retained.into_values());
         self.build_results(node, &mut choice, &discovered, &chosen, previous);

@@ -27,11 +27,13 @@ pub(super) struct ChainPosition {
     pub(super) queries: Vec<Query>,
     pub(super) exports_outputs: bool,
     pub(super) is_pool: bool,
+    pub(super) keeps_instances: bool,
     pub(super) min_instances: usize,
     pub(super) remove_within: Option<Duration>,
 }
 
-/// Returns the positions of pools, and of tasks that have dependencies, dependents, stored outputs or `changes`.
+/// Returns the positions of pools, and of tasks that have dependencies, dependents, stored outputs, `changes` or
+/// kept instances.
 pub(super) fn chain_positions(
     tasks: &[&TaskSpec],
     is_pool: &dyn Fn(&TaskSpec) -> bool,
@@ -47,6 +49,7 @@ pub(super) fn chain_positions(
             ancestors: chains.upstream_tasks(task).map(|ancestor| ancestor.name.clone()).collect_set(),
             queries: tracked_queries(task),
             is_pool: is_pool(task),
+            keeps_instances: task.run.keeps_instances,
             exports_outputs: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
             remove_within: task.run.rollout.remove_within,
@@ -85,5 +88,6 @@ fn tracked_queries(task: &TaskSpec) -> Vec<Query> {
 
 /// Whether a task needs a position even if no other task depends on it.
 pub(super) fn needs_position(task: &TaskSpec) -> bool {
-    task.run.rollout.outputs || task.depends_on().next().is_some() || task.is_pool() || task.run.lists_changes
+    let needs_applied_instances = task.is_pool() || task.run.lists_changes || task.run.keeps_instances;
+    task.run.rollout.outputs || task.depends_on().next().is_some() || needs_applied_instances
 }

@@ -44,6 +44,8 @@ struct PackedProgress {
     attempt: Option<(ChainAttempt, Positions)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     at_success: Option<(Option<RunId>, Positions)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    baseline: Option<Positions>,
 }
 
 impl Serialize for DependencyProgress {
@@ -88,6 +90,7 @@ impl PackedProgress {
             (attempt, positions)
         });
         let at_success = progress.at_success.as_ref().map(|(run, by_query)| (*run, pack(by_query)));
+        let baseline = progress.baseline.as_ref().map(pack);
         let uncertain = difference(&ids(&progress.possible), &progress.certain);
         Self {
             epoch: progress.epoch,
@@ -97,6 +100,7 @@ impl PackedProgress {
             uncertain,
             attempt,
             at_success,
+            baseline,
         }
     }
 
@@ -116,8 +120,20 @@ impl PackedProgress {
             Some((run, positions)) => Some((run, unpack(positions)?)),
             None => None,
         };
+        let baseline = match self.baseline {
+            Some(positions) => Some(unpack(positions)?),
+            None => None,
+        };
         let certain = Arc::new(&*ids(&possible) - &self.uncertain);
-        Some(DependencyProgress { provenance: self.provenance, certain, possible, at_success, attempt, ..plain })
+        Some(DependencyProgress {
+            provenance: self.provenance,
+            certain,
+            possible,
+            at_success,
+            baseline,
+            attempt,
+            ..plain
+        })
     }
 }
 
@@ -157,6 +173,8 @@ mod tests {
         let mut progress = DependencyProgress::default();
         progress.begin_attempt(attempt(0..count));
         progress.end_attempt(Effect::Applied);
+        progress.begin_attempt(ChainAttempt { keeps_baseline: true, ..attempt(0..count + 1) });
+        progress.end_attempt(Effect::Applied);
         progress.begin_attempt(attempt(1..count + 1));
         progress.begin_attempt(attempt(2..count));
         progress
@@ -171,6 +189,8 @@ mod tests {
             instances,
             upstream_successes: BTreeMap::new(),
             outputs: None,
+            hashes: None,
+            keeps_baseline: false,
             unknown,
         }
     }

@@ -121,7 +121,9 @@ impl TaskState {
         let blocker = self
             .blocking_obstacles(RunKind::Apply)
             .find(|it| self.due_run().is_some() && has_work || is_always_shown(it.kind));
-        let Some(obstacle) = blocker.cloned().or_else(|| if has_work { self.progress() } else { None }) else {
+        let Some(obstacle) =
+            blocker.cloned().or_else(|| if has_work { self.progress() } else { self.keeping_guard().cloned() })
+        else {
             return Activity::Idle;
         };
         match (obstacle.kind, obstacle.until()) {
@@ -169,12 +171,23 @@ impl TaskState {
             ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
             // No run is needed, so obstacles that only delay runs are irrelevant.
             _ if self.history.saved().sync.differs_since.is_none() => kind.wait_kind() == WaitKind::OutOfSync,
+            // Runs and buffer periods come and go while instances are kept. The alert must not do the same.
+            ObstacleKind::Guard
+                if self.keeping.is_some() && (self.run.is_some() || self.was_guarded()) && !self.has_plan() =>
+            {
+                true
+            }
             // The instances may return before the next run is due, and a plan may already include the loss.
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due_run().is_some(),
             // Unparking does not start a run by itself.
             ObstacleKind::Parked => !is_idle,
             _ => true,
         }
+    }
+
+    /// Whether the guard was the reason at the last scheduling pass.
+    fn was_guarded(&self) -> bool {
+        self.out_of_sync.as_ref().is_some_and(|it| it.reason.kind == ObstacleKind::Guard)
     }
 
     /// Whether an obstacle suggests a command for this task that an operator should run next.
@@ -212,6 +225,7 @@ impl TaskState {
             _ if self.history.attempts().has_stale_run() => {
                 (ObstacleKind::StaleRun, "a run on a paused machine outlived the last success, and may have undone it")
             }
+            _ if self.kept_inputs().is_some() => return None,
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
         let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);
@@ -239,6 +253,9 @@ impl TaskState {
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
             None => kind.cleared_by(command, text),
         };
+        // `task run` would override the guard, and only the guard's own advice says so.
+        let is_guarded = self.kept_inputs().is_some() && obstacle.command().is_some();
+        let obstacle = if is_guarded { kind.self_clearing(obstacle.text) } else { obstacle };
         Some(Obstacle { suggests_rollback: suspect_revision.is_some(), ..obstacle })
     }
 

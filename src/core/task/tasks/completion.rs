@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::definition::spec::Buffer;
 use crate::resource_changes::ResourceChanges;
-use crate::rollout::{Effect, RolloutOrder};
+use crate::rollout::{Effect, KeepHashes, RolloutOrder};
 use crate::task::drift::DriftState;
 use crate::task::incremental::restarts_drift_interval;
 use crate::task::outbox::Outbox;
@@ -16,7 +16,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::task_state::{
     ApprovalUse, ChangeKind, Moment, PendingTrigger, ReplacedByReload, Run, RunPhase, TaskState,
 };
-use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, preemption};
+use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, keep, preemption};
 
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
 /// cause a busy loop.
@@ -26,6 +26,8 @@ const INTERRUPTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct AttemptCompletion<'a> {
     pub(super) task_state: &'a mut TaskState,
     pub(super) is_held: bool,
+    /// The hashes of the attempt's inputs, if it had instances that a guard keeps.
+    pub(super) kept_inputs: Option<KeepHashes>,
     pub(super) run: RunId,
     pub(super) at: Moment,
     pub(super) scheduler: &'a mut Scheduler,
@@ -77,6 +79,10 @@ impl AttemptCompletion<'_> {
             outcome if is_drift_check => self.finish_drift_check(outcome),
             Outcome::Success if self.task_state.is_uneventful_repeat() => self.finish_repeat(),
             Outcome::Success | Outcome::Drifted(_) => self.finish_applied(),
+            Outcome::Planned(_) if self.kept_inputs.is_some() => {
+                self.task_state.last_run.discarded_inputs = self.kept_inputs;
+                self.finish_interrupted(keep::PLAN_DISCARDED);
+            }
             Outcome::Planned(text) => self.finish_planned(text),
             Outcome::Unchanged => self.finish_skipped(),
             Outcome::Interrupted(_) if self.task_state.run.as_ref().is_some_and(|run| run.is_preempted) => {

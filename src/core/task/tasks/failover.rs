@@ -232,7 +232,13 @@ impl FailoverHandler<'_> {
     pub(crate) fn record_previous_run(&mut self, task: &str, event: RunEvent) -> bool {
         let Ok(id) = self.task_states.existing_id(task) else { return false };
         let task_state = &mut self.task_states[id];
-        let is_new = task_state.history.record_once(event, AttemptBasis::default());
+        let mut basis = AttemptBasis::default();
+        if self.sources.order.may_have_kept(task) {
+            // A success with kept instances must not release the guard.
+            basis.instances.clone_from(&task_state.history.saved().last_success.instances);
+            basis.outdated_since = task_state.history.saved().sync.differs_since;
+        }
+        let is_new = task_state.history.record_once(event, basis);
         if is_new && task_state.history.take_dirty() {
             self.outbox.push(TaskOutput::HistoryChanged(task_state.name().clone()));
             self.outbox.signal_changed();

@@ -17,7 +17,7 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, behind};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, incremental, preemption, skip};
+use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, incremental, keep, preemption, skip};
 
 /// One pass over the dirty tasks.
 pub(super) struct SchedulingPass<'a> {
@@ -44,6 +44,7 @@ impl SchedulingPass<'_> {
             changed |= self.update_obstacles(id, at);
             changed |= self.fail_run_blocked_by_guard(id, at);
             self.update_sync_status(id, at);
+            changed |= self.drop_trigger_of_loss(id, at);
         }
         if self.scheduler.is_leader() {
             changed |= self.start_ready(at);
@@ -133,6 +134,7 @@ impl SchedulingPass<'_> {
         let basis = SyncCheck { sources: self.sources, rules: self.rules }.attempt_basis(
             task_state,
             task_state.next_spec(),
+            task_state.kept_instances(),
             at,
         );
         if let Some(cancelled) = skip::active_cancellation(task_state, self.sources) {
@@ -151,7 +153,10 @@ impl SchedulingPass<'_> {
                 self.sources.order.clear_certain(&start.task);
             }
             if start.kind.applies() || is_destroy {
-                self.sources.order.begin_attempt(&start.task, start.run, is_destroy);
+                let kept = task_state.kept_instances().filter(|_| !start.kind.is_one_off());
+                let hashes =
+                    (start.spec.run.keeps_instances && !is_destroy).then(|| keep::hashes(&start.spec, &start.inputs));
+                self.sources.order.begin_attempt(&start.task, start.run, is_destroy, kept, hashes);
             }
             if start.kind.applies() {
                 self.outbox.log_conflicts(task_state, conflicts::find(&start.spec, &start.inputs));
@@ -197,6 +202,16 @@ impl SchedulingPass<'_> {
         completion::end_retries(&mut self.task_states[id], self.outbox, at);
         self.update_obstacles(id, at);
         true
+    }
+
+    /// Drops a trigger if all that changed is the loss of instances that a guard keeps. Returns whether there was one.
+    fn drop_trigger_of_loss(&mut self, id: TaskStateId, at: Moment) -> bool {
+        let is_only_a_loss = keep::is_only_a_loss(&self.task_states[id]);
+        if is_only_a_loss {
+            self.task_states[id].pending = None;
+            self.update_obstacles(id, at);
+        }
+        is_only_a_loss
     }
 
     /// Updates a task's sync status, which only the leader can determine.

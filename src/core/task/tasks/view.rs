@@ -172,6 +172,11 @@ impl<'a> TasksView<'a> {
         self.run(run)?.attempt.basis.instances.as_ref()
     }
 
+    /// Whether the current attempt of this run has instances that a guard keeps.
+    pub(crate) fn has_kept_instances(self, run: RunId) -> bool {
+        self.task_states.get_by_run(run).is_some_and(|it| self.sources.order.kept_attempt(it.name(), run).is_some())
+    }
+
     /// The scheduled time that this run serves.
     pub(crate) fn scheduled_time(self, run: RunId) -> Option<DateTime<Utc>> {
         self.task_states.get_by_run(run)?.scheduled_time()
@@ -264,7 +269,7 @@ impl<'a> TasksView<'a> {
 
     /// The instances that a run would add and remove now, if the task has `changes` and its instances are known.
     pub(crate) fn instance_changes(self, task: &str) -> Option<crate::rollout::InstanceChanges> {
-        self.sources.instance_changes(self.task_states.get(task)?)
+        self.sources.instance_changes(self.task_states.get(task)?, None)
     }
 
     /// Whether the runs of this task store the outputs of its module.

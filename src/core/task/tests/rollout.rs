@@ -3,6 +3,7 @@
 mod buffers;
 mod busy;
 mod incremental;
+mod keep;
 mod order;
 mod outages;
 mod outputs;

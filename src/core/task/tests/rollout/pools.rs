@@ -282,16 +282,16 @@ fn key(datacenter: &str) -> KvQuery {
     KvQuery { path: "color".to_owned(), datacenter: datacenter.to_owned(), ..KvQuery::default() }
 }
 
-fn on_web(datacenter: &str) -> Condition {
+pub(super) fn on_web(datacenter: &str) -> Condition {
     let services = Services::Names(vec![NamedService { query: web(datacenter), meta: BTreeMap::new() }]);
     Condition::Services { services, use_as_module_input: true }
 }
 
-fn on_key(datacenter: &str) -> Condition {
+pub(super) fn on_key(datacenter: &str) -> Condition {
     Condition::ConsulKv { kv: key(datacenter), use_as_module_input: true }
 }
 
-fn pool(name: &str, blocks: Vec<Condition>) -> TaskSpec {
+pub(super) fn pool(name: &str, blocks: Vec<Condition>) -> TaskSpec {
     without_retry(TaskSpec { condition: Condition::from_blocks(blocks), ..command(name) })
 }
 
@@ -322,17 +322,17 @@ fn two_sites(in_ams: &str) -> World {
 }
 
 impl World {
-    fn list(&mut self, datacenter: &str, instances: &str) {
+    pub(super) fn list(&mut self, datacenter: &str, instances: &str) {
         let index = |it: &Instance| Instance { node_datacenter: datacenter.to_owned(), ..it.clone() };
         let instances = listed(instances).instances().iter().map(index).collect();
         self.data(&web(datacenter).into(), Data::Services(Arc::new(instances)));
     }
 
-    fn set_key(&mut self, datacenter: &str, value: &str) {
+    pub(super) fn set_key(&mut self, datacenter: &str, value: &str) {
         self.data(&key(datacenter).into(), Data::Kv([("color".to_owned(), value.to_owned())].into()));
     }
 
-    fn cut_off(&mut self, datacenters: &[&str]) {
+    pub(super) fn cut_off(&mut self, datacenters: &[&str]) {
         self.tasks
             .inputs()
             .handle_faults(datacenters.iter().map(|it| (web(it).into(), QueryFault::new("no path"))).collect());
@@ -340,11 +340,11 @@ impl World {
     }
 
     /// Starts a leadership term with no source responses, and only the stored form of the progress records.
-    fn fail_over(&mut self, epoch: u64) {
+    pub(super) fn fail_over(&mut self, epoch: u64) {
         self.start_term(epoch, Epoch(0));
     }
 
-    fn start_term(&mut self, epoch: u64, restore_epoch: Epoch) {
+    pub(super) fn start_term(&mut self, epoch: u64, restore_epoch: Epoch) {
         let mut stored = BTreeMap::new();
         while let Some((task, progress)) = self.tasks.poll_unsaved_progress() {
             stored.insert(task, serde_json::from_str(&json!(progress).to_string()).unwrap());

@@ -153,7 +153,7 @@ impl World {
     }
 
     /// The tasks that are not done.
-    fn open(&mut self, request: &WaitPoll) -> Vec<String> {
+    pub(super) fn open(&mut self, request: &WaitPoll) -> Vec<String> {
         let status = self.wait_status(request).unwrap();
         let open = status.tasks.iter().filter(|(_, stage)| *stage != WaitStage::Done);
         open.map(|(task, stage)| format!("{task} {stage:?}")).collect()

@@ -1,0 +1,159 @@
+//! The instances that a task with `guard_mode = "keep"` receives while its guard trips.
+//!
+//! They are the chosen instances plus the *kept* ones: the missing instances of the baseline, as last applied. The
+//! baseline is the last success that no guard restricted, so an instance that was added under the guard is never kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_cluster::collections::{Collect as _, Sort as _};
+
+use super::choice::sort;
+use super::{DependencyNode, RolloutOrder};
+use crate::definition::{Data, Instance, Query, hashed_name};
+use crate::ids::RunId;
+use crate::rollout::instances::{IdSet, Instances};
+use crate::rollout::progress::{InstancesByQuery, KeepHashes, ListedInstance, Provenance, entries, ids};
+
+/// A task's chosen instances, combined with its kept ones.
+#[derive(Debug)]
+pub(crate) struct KeptInstances {
+    pub(super) by_query: InstancesByQuery,
+    pub(super) instance_ids: IdSet,
+}
+
+impl KeptInstances {
+    /// Returns the query results that replace the chosen ones.
+    pub(crate) fn results(&self) -> impl Iterator<Item = (Query, Arc<Data>)> {
+        self.by_query.iter().map(|(query, it)| (query.clone(), Arc::new(Data::Services(Arc::clone(&it.list)))))
+    }
+}
+
+/// A value that a device may require to be unique among its instances.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum UniqueValue<'a> {
+    Id(&'a str),
+    Endpoint(&'a str, u16),
+}
+
+/// The hashed names of the instances that have each value.
+#[derive(Default)]
+struct Owners<'a>(BTreeSet<(UniqueValue<'a>, u64)>);
+
+impl<'a> Owners<'a> {
+    fn of(entries: impl Iterator<Item = ListedInstance<'a>>) -> Self {
+        let mut owners = Self::default();
+        entries.for_each(|it| owners.add(it.instance));
+        owners
+    }
+
+    fn add(&mut self, instance: &'a Instance) {
+        let name = hashed_name(instance);
+        self.0.extend(unique_values(instance).map(|value| (value, name)));
+    }
+
+    fn has_other_than(&self, name: u64, value: UniqueValue<'a>) -> bool {
+        self.0.range((value, u64::MIN)..=(value, u64::MAX)).any(|(_, owner)| *owner != name)
+    }
+
+    fn is_shared(&self, value: UniqueValue<'a>) -> bool {
+        self.0.range((value, u64::MIN)..=(value, u64::MAX)).nth(1).is_some()
+    }
+}
+
+fn unique_values(instance: &Instance) -> [UniqueValue<'_>; 2] {
+    [UniqueValue::Id(&instance.id), UniqueValue::Endpoint(&instance.address, instance.port)]
+}
+
+impl RolloutOrder {
+    /// Returns a task's chosen and kept instances, or `None` if the instances of its baseline are unknown.
+    pub(crate) fn kept_instances(&self, task: &str) -> Option<KeptInstances> {
+        let node = self.nodes.get(task).filter(|node| node.progress.provenance == Provenance::Success)?;
+        let choice = node.choice.as_ref()?;
+        // The kept instances take the place of the placeholders, which may have been added under the guard.
+        let chosen = || entries(&choice.by_query).filter(|it| !choice.placeholders.contains(&it.id));
+        let applied = node.progress.last_applied()?;
+        let baseline = node.progress.baseline.as_ref().unwrap_or(applied);
+        // An instance that moved is not missing. An earlier task may be waiting for its old address to go.
+        let discovered = node.listed_instances(&self.source_instances)?;
+        let present = entries(&discovered).chain(chosen()).map(|it| hashed_name(it.instance)).collect_set();
+        let latest = entries(applied).map(|it| ((it.query, hashed_name(it.instance)), it)).collect_map();
+        let mut missing = Vec::new();
+        for entry in entries(baseline) {
+            let name = hashed_name(entry.instance);
+            if !present.contains(&name) {
+                missing.push((name, *latest.get(&(entry.query, name)).unwrap_or(&entry)));
+            }
+        }
+        // Of two duplicates, the one on the device stays.
+        missing.stable_sort_by_key(|(_, it)| !node.possibly_applied.contains(&it.id));
+
+        let (in_baseline, mut in_use) = (Owners::of(entries(baseline)), Owners::of(chosen()));
+        let mut kept = BTreeMap::<&Query, Vec<&Instance>>::new();
+        for (name, entry) in missing {
+            let is_new_duplicate = |value| in_use.has_other_than(name, value) && !in_baseline.is_shared(value);
+            if !unique_values(entry.instance).into_iter().any(is_new_duplicate) && self.order_allows(node, entry) {
+                in_use.add(entry.instance);
+                kept.entry(entry.query).or_default().push(entry.instance);
+            }
+        }
+        let combine = |(query, _): &(Query, Instances)| {
+            let listed = chosen().filter(|it| it.query == query).map(|it| it.instance);
+            let mut all: Vec<&Instance> = listed.chain(kept.remove(query).unwrap_or_default()).collect();
+            sort(query, &mut all);
+            let instances = match applied.iter().find(|(it, _)| it == query).map(|(_, it)| it) {
+                Some(previous) if previous.equals(&all) => previous.clone(),
+                previous => Instances::new(Arc::new(all.into_iter().cloned().collect()), previous),
+            };
+            (query.clone(), instances)
+        };
+        let by_query: InstancesByQuery = choice.by_query.iter().map(combine).collect();
+        Some(KeptInstances { instance_ids: ids(&by_query), by_query })
+    }
+
+    /// Whether a task may receive a missing instance. One that was displaced does not return after an earlier task has
+    /// dropped it.
+    fn order_allows(&self, node: &DependencyNode, entry: ListedInstance<'_>) -> bool {
+        let lacks = |earlier: &DependencyNode| {
+            !earlier.definitely_applied.contains(&entry.id)
+                && earlier.position.queries.iter().any(|query| query.may_list(&entry.instance.name))
+        };
+        node.possibly_applied.contains(&entry.id)
+            || !node.position.upstream.iter().filter_map(|name| self.nodes.get(name)).any(lacks)
+    }
+
+    /// Returns the hashed names of the removed instances that a task retains only until their replacements arrive.
+    pub(crate) fn placeholders(&self, task: &str) -> BTreeSet<u64> {
+        let choice = self.nodes.get(task).and_then(|node| node.choice.as_ref());
+        let placeholders = choice
+            .iter()
+            .flat_map(|choice| entries(&choice.by_query).filter(|it| choice.placeholders.contains(&it.id)));
+        placeholders.map(|it| hashed_name(it.instance)).collect_set()
+    }
+
+    /// Whether a task's device may have kept instances, so that only a run without them puts the task in sync.
+    pub(crate) fn may_have_kept(&self, task: &str) -> bool {
+        self.nodes.get(task).is_some_and(|node| node.progress.may_have_kept())
+    }
+
+    /// Returns the input hashes of this run's current attempt, if it has kept instances.
+    pub(crate) fn kept_attempt(&self, task: &str, run: RunId) -> Option<KeepHashes> {
+        self.nodes.get(task)?.progress.attempt.as_ref().filter(|it| it.run == run && it.keeps_baseline)?.hashes
+    }
+
+    /// Whether a task's current attempt, or else its last success, has kept instances.
+    pub(crate) fn latest_has_kept(&self, task: &str) -> bool {
+        let Some(DependencyNode { progress, .. }) = self.nodes.get(task) else { return false };
+        progress.attempt.as_ref().map_or(progress.baseline.is_some(), |attempt| attempt.keeps_baseline)
+    }
+
+    /// Returns the input hashes of a task's last success.
+    pub(crate) fn applied_hashes(&self, task: &str) -> Option<KeepHashes> {
+        self.nodes.get(task)?.progress.hashes
+    }
+
+    /// Whether a task has an attempt whose outcome is not known yet.
+    pub(crate) fn has_attempt(&self, task: &str) -> bool {
+        self.nodes.get(task).is_some_and(|node| node.progress.attempt.is_some())
+    }
+}
