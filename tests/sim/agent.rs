@@ -23,7 +23,8 @@
 //! - `health` compares the health verdict with what a rollout or a failure then does.
 //! - `eligibility` has faults that block only some tasks, and `ties` those that block none.
 //! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
-//! - `pools` has tasks with several sources, and `sites` has those sources and their outages.
+//! - `pools` has tasks with several sources, and `sites` has those sources and their outages. In `kept`, their
+//!   guards trip with `guard_mode = "keep"`.
 //!
 //! Encryption, run logs and tokens are not simulated.
 
@@ -46,6 +47,7 @@ mod guards;
 mod health;
 mod holds;
 mod host;
+mod kept;
 mod leftovers;
 mod manual;
 mod outages;
@@ -275,6 +277,21 @@ fn removing_guards_or_drift_checks_breaks_their_invariants() {
     for (scenario, invariant) in [(unguarded, "guard"), (unchecked, "drift")] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, invariant, &[invariant], 200, run).is_some(), "{invariant} holds");
+    }
+}
+
+#[test]
+fn a_blocking_guard_no_guard_or_lost_progress_breaks_the_invariants_of_kept_instances() {
+    let site = Scenario::KEPT;
+    for (defect, scenario, rule, invariant) in [
+        ("block", Scenario { mutate_task: |task| task.run.keeps_instances = false, ..site }, None, "live instances"),
+        ("no guard", Scenario { mutate_task: |task| task.guards = Guards::default(), ..site }, None, "kept"),
+        ("no drift", Scenario { mutate_task: |task| task.run.drift = None, ..site }, None, "live instances"),
+        ("no progress", site, Some(Rule::ProgressOutlivesLeader), "live instances"),
+        ("no retention", site, Some(Rule::RemovalsBackward), "order"),
+    ] {
+        let run = |seed| run(&scenario, rule.map(Rules::without).unwrap_or_default(), seed, false);
+        assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
     }
 }
 

@@ -218,6 +218,7 @@ impl World {
         self.resources.begin(&start);
         self.start_device_change(&start);
         self.apply_to_pool(&start, 50);
+        self.start_kept_run(&start);
         self.prepare_success(life, &start);
         let duration = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
             self.rng.range(SECOND, 3 * SECOND)
@@ -322,6 +323,7 @@ impl World {
         let (exit_outcome, result) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
             _ if self.scenario.has_waits() => (self.finish_waiting_task(&start), None),
+            _ if self.scenario.keeps_instances() => (self.finish_kept_run(&start), None),
             REVIEWED if start.kind != RunKind::Inspect => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
             SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),

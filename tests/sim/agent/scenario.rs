@@ -241,6 +241,9 @@ impl Scenario {
         ..Self::MIXED
     };
     pub(super) const POOLS_DELEGATED: Self = Self { name: "agent-pools-delegated", delegates: true, ..Self::POOLS };
+    /// The tasks from `kept`, with the same faults.
+    pub(super) const KEPT: Self = Self { name: "agent-pools-kept", ..Self::POOLS };
+    const KEPT_DELEGATED: Self = Self { name: "agent-pools-kept-delegated", delegates: true, ..Self::POOLS };
     /// A scenario with only [`MODULE`], whose faults are defined in `health`.
     pub(super) const HEALTH: Self = Self { name: "agent-health", faults: &[], ..Self::MIXED };
     const HEALTH_PAIR: Self = Self { name: "agent-health-pair", agents: 2, ..Self::HEALTH };
@@ -268,6 +271,8 @@ impl Scenario {
         Self::HEALTH_FIVE,
         Self::POOLS,
         Self::POOLS_DELEGATED,
+        Self::KEPT,
+        Self::KEPT_DELEGATED,
         Self::UNATTENDED,
         Self::UNATTENDED_DELEGATED,
         Self::WAITS,
@@ -358,6 +363,10 @@ impl Scenario {
         self.name.starts_with(Self::APPLY_FAULTS.name)
     }
 
+    pub(super) fn keeps_instances(&self) -> bool {
+        self.name.starts_with(Self::KEPT.name)
+    }
+
     pub(super) fn has_pools(&self) -> bool {
         self.name.starts_with(Self::POOLS.name)
     }
@@ -425,6 +434,8 @@ impl Scenario {
             &["states moved"]
         } else if self.has_devices() {
             &["ordered removals", "waits done", "unlisted instances"]
+        } else if self.keeps_instances() {
+            &["replacements applied", "displaced instances", "guards released", "guards overridden"]
         } else if self.has_pools() {
             &["failing sites inherited", "silent sites inherited", "waits done in an outage", "full restarts"]
         } else if self.has_pushes() {
@@ -564,6 +575,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         return super::blips::tasks();
     }
     let has_extra = host.has_extra_task;
+    if scenario.keeps_instances() {
+        return super::kept::tasks().chain(has_extra.then(|| command("extra", on_consul()))).collect();
+    }
     if scenario.has_pools() {
         return super::pools::tasks().chain(has_extra.then(|| command("extra", on_consul()))).collect();
     }

@@ -74,6 +74,7 @@ impl World {
         let outage = if self.rng.percent(60) { Outage::Failing } else { Outage::Silent };
         self.trace(|| format!("{site} is {outage:?}"));
         self.sites.dead.insert(site, outage);
+        self.kept.had_outage = true;
         self.notify_watches();
         if !self.is_calm() {
             self.after_random(12 * SECOND, move |world| {

@@ -18,6 +18,7 @@ use super::eligibility::Machines;
 use super::guards::GuardedTask;
 use super::holds::Holds;
 use super::host::{Host, Input};
+use super::kept::Kept;
 use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
@@ -92,6 +93,7 @@ pub(super) struct World {
     pub(super) devices: Devices,
     pub(super) sites: Sites,
     pub(super) pools: Pools,
+    pub(super) kept: Kept,
     pub(super) lab: Lab,
     pub(super) site: Site,
     pub(super) deployments: Deployments,
@@ -154,6 +156,7 @@ impl World {
             devices: Devices::default(),
             sites: Sites::default(),
             pools: Pools::default(),
+            kept: Kept::default(),
             lab: Lab::default(),
             site: Site::default(),
             deployments: Deployments::default(),
@@ -198,6 +201,9 @@ impl World {
         }
         if self.scenario.is_unattended() {
             return self.play_unattended();
+        }
+        if self.scenario.keeps_instances() {
+            return self.run_kept();
         }
         if self.scenario.has_pools() {
             return self.run_pools();
