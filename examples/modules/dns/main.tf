@@ -1,6 +1,8 @@
 # Publishes the instances as the SRV record _web._tcp, with an A record for each host. It works with any DNS server that
 # accepts dynamic updates (RFC 2136), such as BIND. docs/write-a-task.md has its task and provider configuration.
 # The provider updates an SRV record set one record at a time, so the set is briefly incomplete during a change.
+# A new TTL replaces every record. Do not add `create_before_destroy`: Terraform would write each record, and then
+# delete it under the same name.
 
 terraform {
   required_providers {
@@ -21,7 +23,6 @@ resource "dns_a_record_set" "host" {
   name      = "ip-${replace(each.key, ".", "-")}"
   addresses = [each.key]
   ttl       = 30
-  lifecycle { create_before_destroy = true }
 }
 
 resource "dns_srv_record_set" "web" {
