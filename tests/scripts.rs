@@ -28,6 +28,11 @@ fn haproxy_example() {
 }
 
 #[test]
+fn haproxy_guide() {
+    passes("scripts/suites/haproxy");
+}
+
+#[test]
 fn site_example() {
     passes("examples/site/run");
 }

@@ -21,9 +21,26 @@ buffer_period {
   enabled = false
 }
 
+# An agent that cannot connect to HAProxy leaves the task to one that can.
+target "haproxy" {
+  check = "127.0.0.80:9999"
+}
+
 task {
-  name   = "balancer"
-  module = "./balancer"
+  name    = "balancer"
+  command = ["./set_servers.py", "127.0.0.80:9999", "web", "--tag-key=web/active-color"]
+  targets = ["haproxy"]
+  timeout = "1m"
+
+  # With fewer than two instances, HAProxy keeps its last servers and still gets new ones.
+  min_instances = 2
+  guard_mode    = "keep"
+
+  # HAProxy forgets these servers when it restarts or reloads.
+  drift {
+    every  = "10s"
+    action = "correct"
+  }
 
   condition "services" {
     names      = ["web"]

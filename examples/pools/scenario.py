@@ -4,7 +4,7 @@
     examples/pools/run --no-filter   the same without the canary filter, to see it fail
     examples/pools/run --no-wait     stops instances before the balancer has dropped them, to see it fail
 
-Needs root, Terraform, nft and haproxy, and fetches Consul and Nomad. Everything runs in its own network namespace.
+Needs root, nft and haproxy, and fetches Consul and Nomad. Everything runs in its own network namespace.
 """
 
 import re
@@ -13,9 +13,8 @@ from collections import Counter
 from pathlib import Path
 
 from lib.isolated import check, wait_until
-from set_servers import servers
 from sites import Cluster, Datacenter, Instance, Nomad, enter
-from traffic import Traffic, clients
+from traffic import Traffic, clients, servers
 
 TIMED_OUT = 11
 

@@ -28,7 +28,6 @@ def enter() -> None:
     os.chdir(work)
     for name in [it for it in os.environ if it.startswith(("CONSUL_", "NOMAD_"))]:
         del os.environ[name]
-    os.environ["CHECKPOINT_DISABLE"] = "1"
     start(work, "haproxy", "-db", "-f", "haproxy.cfg")
 
 

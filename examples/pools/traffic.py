@@ -7,7 +7,9 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 
-from set_servers import servers
+from set_servers import Backend
+
+servers = Backend("127.0.0.80:9999", "web").servers
 
 
 @dataclass
