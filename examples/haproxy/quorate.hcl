@@ -33,6 +33,8 @@ task {
     names = ["web"]
   }
 
-  # If more than 60 % of the instances disappear at once, the task waits until an operator runs it manually.
-  max_change_percent = 60
+  # With fewer than two healthy instances, HAProxy keeps its last servers and still gets new ones. It checks the servers
+  # itself, so a dead one gets no requests.
+  min_instances = 2
+  guard_mode    = "keep"
 }
