@@ -1,4 +1,4 @@
-# Two tasks with a policy that checks each plan before it is applied (docs/tasks.md, "Policies").
+# Two tasks with a policy that checks each plan before it is applied (docs/approvals.md, "Policies").
 # Paths are relative to the directory in which the agent is started: here the root of this repository.
 
 task {
