@@ -104,7 +104,7 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
     let others: Vec<String> = (0..40).map(|n| format!("other-{n}")).collect();
     let queries: Vec<ConsulQuery> = others.iter().map(String::as_str).chain(["web"]).map(filtered).collect();
     let web = filtered("web");
-    let settings = Settings { watch_connections: 40, ..consul.settings() };
+    let settings = Settings { watch_connections: Some(40), ..consul.settings() };
     let mut watcher = TestWatcher::start(&settings, &queries).await;
     watcher.until("first answers", |it| it.last.len() == 41).await;
     let changes: [(&str, &dyn Fn()); 11] = [
@@ -165,8 +165,12 @@ async fn a_node_failure_is_noticed_in_an_enterprise_namespace() {
         consul.register_node("n", &format!("s{n}"), "passing");
     }
     consul.register_node("m", "s0", "passing");
-    let settings =
-        Settings { address: enterprise::proxy(consul.port()), namespace: "team".into(), ..Settings::default() };
+    let settings = Settings {
+        address: enterprise::proxy(consul.port()),
+        namespace: "team".into(),
+        watch_connections: Some(32),
+        ..Settings::default()
+    };
     let all = regexp("^s");
     let mut watcher = TestWatcher::start(&settings, std::slice::from_ref(&all)).await;
     for (status, count) in [("passing", 41), ("critical", 40)].repeat(2) {

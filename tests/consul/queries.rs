@@ -118,7 +118,7 @@ async fn a_regexp_watch_skips_service_names_that_consul_rejects() {
         consul.register_node("a", name, "passing");
     }
     let all = super::regexp("^web");
-    for watch_connections in [0, 32] {
+    for watch_connections in [Some(0), Some(32)] {
         let settings = quorate::source::consul::Settings { watch_connections, ..consul.settings() };
         consul.register_node("b", "web", "passing");
         let mut watcher = TestWatcher::start(&settings, std::slice::from_ref(&all)).await;

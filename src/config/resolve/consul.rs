@@ -63,7 +63,7 @@ pub(super) fn consul(
         partition: env("CONSUL_PARTITION", config_context).unwrap_or_default().to_owned(),
         tls: uses_tls.then_some(tls),
         transport: transport(raw.transport.as_ref().map(|it| &it.value)),
-        watch_connections: usize_or(raw.watch_connections.as_ref(), default.watch_connections),
+        watch_connections: raw.watch_connections.as_ref().map(|it| usize::try_from(it.value).unwrap_or(usize::MAX)),
         require_acl_check: raw.require_acl_check.as_ref().is_some_and(|it| it.value),
         registration: registration(raw.service_registration.as_ref().map(|it| &it.value), problems),
     }

@@ -90,7 +90,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
     assert!(!consul.tls.expect("a field is set").verify);
     assert_eq!((consul.transport.max_idle_conns, consul.transport.dial_timeout), (3, Duration::from_secs(1)));
     assert_eq!(consul.transport.max_idle_conns_per_host, 100);
-    assert_eq!(consul.watch_connections, 600);
+    assert_eq!(consul.watch_connections, Some(600));
     let registration = consul.registration.expect("on");
     assert_eq!((registration.service_name.as_str(), registration.default_check), ("cts", false));
 

@@ -18,6 +18,12 @@ use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 use super::response::Content;
 
+/// The default number of individually watched services per datacenter and namespace. Consul allows 200 connections from
+/// one address, and other programs need some of them.
+const WATCHES_DEFAULT: usize = 32;
+/// The default if all services are in one namespace of the local datacenter. No other scope then needs connections, and
+/// no partitioned datacenter makes Consul count abandoned ones.
+const LOCAL_WATCHES_DEFAULT: usize = 64;
 /// Up to this many services are cheaper to read than the node dump.
 const DUMP_SERVICE_THRESHOLD: usize = 32;
 /// The node dump lists all services, so it is used only up to this ratio of catalog services to watched services.
@@ -116,10 +122,10 @@ fn scope(datacenter: &str, namespace: &str) -> Scope {
 }
 
 /// Returns all endpoints that the queries need, and how to query each. `individual_watches_max` is the maximum number
-/// of individually watched services per datacenter and namespace.
+/// of individually watched services per datacenter and namespace, or `None` for the default.
 pub(super) fn endpoints<'a>(
     queries: &BTreeMap<ConsulQuery, CompiledQuery>,
-    individual_watches_max: usize,
+    individual_watches_max: Option<usize>,
     cached_content: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> BTreeMap<Endpoint, Kind> {
     let mut plan = BTreeMap::new();
@@ -140,6 +146,9 @@ pub(super) fn endpoints<'a>(
             }
         }
     }
+    let is_one_local_scope = services.len() == 1 && services.keys().all(|scope| scope.datacenter.is_empty());
+    let individual_watches_max =
+        individual_watches_max.unwrap_or(if is_one_local_scope { LOCAL_WATCHES_DEFAULT } else { WATCHES_DEFAULT });
     for (scope, endpoints) in services {
         let shares_watches = endpoints.len() > individual_watches_max;
         let kind = if shares_watches { Kind::Read } else { Kind::Watch };

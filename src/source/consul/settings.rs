@@ -32,7 +32,8 @@ pub struct Settings {
     /// Maximum number of services per datacenter and namespace that are watched with one connection each, so that
     /// changes arrive without a second request. Above this number, the services share a few connections. Then only a
     /// changed service check identifies the service to read, and any other change can cause all services to be reread.
-    pub watch_connections: usize,
+    /// The default depends on where the watched services are.
+    pub watch_connections: Option<usize>,
     /// Whether to accept no loss of entries while Consul rejects the permission check, regardless of other evidence.
     pub require_acl_check: bool,
     /// The agent's service registration, or `None` if disabled.
@@ -186,8 +187,7 @@ impl Default for Settings {
             partition: String::new(),
             tls: None,
             transport: Transport::default(),
-            // Consul allows 200 connections from one address, and other programs need some of them.
-            watch_connections: 32,
+            watch_connections: None,
             require_acl_check: false,
             registration: Some(Registration::default()),
         }

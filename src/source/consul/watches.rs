@@ -155,7 +155,7 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn new(max_individual_watches: usize, namespace: String, seed: u64) -> Self {
+    pub(super) fn new(max_individual_watches: Option<usize>, namespace: String, seed: u64) -> Self {
         Self {
             limit: ConnectionLimit::new(max_individual_watches),
             rate_limits: RateLimits::default(),

@@ -22,7 +22,7 @@ const FALLBACK_WATCHES_MAX: usize = 3 + READS_MAX;
 /// Limits how many services get their own blocking query. See [`plan::endpoints`].
 #[derive(Debug)]
 pub(super) struct ConnectionLimit {
-    configured_max: usize,
+    configured_max: Option<usize>,
     /// When Consul last responded.
     responded_at: Option<Duration>,
     /// When the current fallback expires.
@@ -34,7 +34,7 @@ pub(super) struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    pub(super) fn new(configured_max: usize) -> Self {
+    pub(super) fn new(configured_max: Option<usize>) -> Self {
         Self {
             configured_max,
             responded_at: None,
@@ -44,8 +44,9 @@ impl ConnectionLimit {
         }
     }
 
-    pub(super) fn max_individual_watches(&self) -> usize {
-        if self.fallback_until.is_some() { self.configured_max.min(FALLBACK_WATCHES_MAX) } else { self.configured_max }
+    pub(super) fn max_individual_watches(&self) -> Option<usize> {
+        let fallback_max = self.fallback_until.map(|_| FALLBACK_WATCHES_MAX);
+        self.configured_max.into_iter().chain(fallback_max).min()
     }
 
     pub(super) fn handle_response(&mut self, now: Duration) {
@@ -107,7 +108,7 @@ impl Watches {
     /// Whether sharing blocking queries among services would use fewer connections than are in use now.
     fn can_save_connections(&self) -> bool {
         let mut shared_plan =
-            plan::endpoints(&self.queries.compiled, FALLBACK_WATCHES_MAX, |endpoint| self.content(endpoint));
+            plan::endpoints(&self.queries.compiled, Some(FALLBACK_WATCHES_MAX), |endpoint| self.content(endpoint));
         self.add_node_checks(&mut shared_plan);
         let shared_watch_count = shared_plan.values().filter(|kind| **kind == Kind::Watch).count();
         shared_watch_count < self.endpoints.values().filter(|endpoint_state| endpoint_state.kind == Kind::Watch).count()

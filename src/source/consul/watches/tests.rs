@@ -73,9 +73,9 @@ impl Bench {
         Self::with(0, queries)
     }
 
-    fn with(single_max: usize, queries: &[ConsulQuery]) -> Self {
+    fn with(single_max: impl Into<Option<usize>>, queries: &[ConsulQuery]) -> Self {
         let mut bench = Self {
-            watches: Watches::new(single_max, String::new(), 1),
+            watches: Watches::new(single_max.into(), String::new(), 1),
             now: Duration::from_secs(1),
             out: BTreeMap::new(),
             known: BTreeMap::new(),

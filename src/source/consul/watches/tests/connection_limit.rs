@@ -154,3 +154,32 @@ fn the_first_blocking_query_is_short() {
     }
     assert_eq!(waits, [Some(2), Some(25), Some(25), None, Some(2), Some(25)]);
 }
+
+#[test]
+fn the_default_limit_is_higher_while_all_services_are_in_one_local_namespace() {
+    let services = |count: usize, datacenter: &str, namespace: &str| -> Vec<ConsulQuery> {
+        let scoped = ServiceQuery { datacenter: datacenter.into(), namespace: namespace.into(), ..Default::default() };
+        (0..count).map(|n| ConsulQuery::Service(ServiceQuery { name: format!("s{n}"), ..scoped.clone() })).collect()
+    };
+    let shares_watches = |bench: &Bench| bench.watches.endpoints.keys().any(|it| matches!(it, Endpoint::Checks(_)));
+    for (limit, count, datacenter, namespace, expected) in [
+        (None, 64, "", "", false),
+        (None, 64, "", "team", false),
+        (None, 65, "", "", true),
+        (None, 32, "dc2", "", false),
+        (None, 33, "dc2", "", true),
+        (Some(32), 33, "", "", true),
+        (Some(100), 100, "dc2", "", false),
+    ] {
+        let bench = Bench::with(limit, &services(count, datacenter, namespace));
+        assert_eq!(shares_watches(&bench), expected, "{limit:?} {count} {datacenter} {namespace}");
+    }
+    let local = services(33, "", "");
+    let mut bench = Bench::with(None, &local);
+    for other in [services(1, "dc2", ""), services(1, "", "team")] {
+        bench.watches.add_queries(&other.into_iter().collect(), bench.now);
+        assert!(shares_watches(&bench));
+        bench.watches.set_queries(&local.iter().cloned().chain([key("a")]).collect(), bench.now);
+        assert!(!shares_watches(&bench));
+    }
+}
