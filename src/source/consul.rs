@@ -3,6 +3,7 @@
 mod acl;
 pub mod client;
 pub mod error;
+mod gzip;
 mod key_listing;
 mod node_dump;
 mod permissions;

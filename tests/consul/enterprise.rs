@@ -19,6 +19,7 @@ fn forward(client: TcpStream, consul: u16) -> io::Result<()> {
     let (mut client, mut server) = (BufReader::new(client), BufReader::new(TcpStream::connect(("127.0.0.1", consul))?));
     loop {
         let mut request = Message::read(&mut client)?;
+        request.disable_compression();
         let is_team = request.first.contains("ns=team");
         request.first = request.first.replace("ns=team", "").replace("ns=default", "");
         request.write(server.get_mut())?;

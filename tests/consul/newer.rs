@@ -53,6 +53,7 @@ fn forward(client: TcpStream, consul: u16, streams: &Streams) -> io::Result<()> 
     let (mut client, mut server) = (BufReader::new(client), BufReader::new(TcpStream::connect(("127.0.0.1", consul))?));
     loop {
         let mut request = Message::read(&mut client)?;
+        request.disable_compression();
         let is_stream = request.first.starts_with("GET /v1/health/service/") && request.first.contains("index=");
         if let (true, None, Some(token)) = (is_stream, request.header("x-consul-token"), streams.old_rights.get()) {
             request.set("x-consul-token", token);
@@ -120,11 +121,16 @@ impl Message {
         stream.write_all(&[head.as_bytes(), &self.body].concat())
     }
 
+    /// Asks for a response that a proxy can read and rewrite.
+    pub(crate) fn disable_compression(&mut self) {
+        self.set("accept-encoding", "identity");
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.headers.retain(|(known, _)| known != name);
         self.headers.push((name.to_owned(), value.to_owned()));
     }

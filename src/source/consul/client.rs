@@ -9,6 +9,7 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use quorate_base::secret::without_credentials;
 use quorate_base::tls::TlsProblem;
+use reqwest::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -254,7 +255,7 @@ impl Client {
     }
 
     pub(super) fn request(&self, method: Method, url: Url) -> reqwest::RequestBuilder {
-        let mut request = self.http.client.current().request(method, url);
+        let mut request = self.http.client.current().request(method, url).header(ACCEPT_ENCODING, "gzip");
         let Credentials { token, auth } = self.credentials();
         if !token.is_empty() {
             request = request.header("X-Consul-Token", token.expose());
@@ -265,20 +266,25 @@ impl Client {
         request
     }
 
+    /// Reads a response body, and decompresses it.
     pub(super) async fn body(
         &self,
         mut response: reqwest::Response,
         endpoint: &Endpoint,
     ) -> Result<Vec<u8>, ConsulError> {
+        let invalid = |why| ConsulError::InvalidResponse { path: format!("/{}", endpoint.path().join("/")), why };
+        let too_large = || invalid("the body exceeds 128 MiB".to_owned());
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.unreachable_error(&error))? {
             if body.len() + chunk.len() > RESPONSE_MAX {
-                let path = format!("/{}", endpoint.path().join("/"));
-                return Err(ConsulError::InvalidResponse { path, why: "the body exceeds 128 MiB".to_owned() });
+                return Err(too_large());
             }
             body.extend_from_slice(&chunk);
         }
-        Ok(body)
+        if response.headers().get(CONTENT_ENCODING).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"gzip")) {
+            body = gzip::decompress(&body, RESPONSE_MAX).map_err(|error| invalid(format!("gzip: {error}")))?;
+        }
+        if body.len() > RESPONSE_MAX { Err(too_large()) } else { Ok(body) }
     }
 
     pub(super) async fn send(&self, request: reqwest::RequestBuilder) -> Result<reqwest::Response, ConsulError> {
@@ -367,6 +373,8 @@ fn status_error(status: StatusCode, body: &[u8], proxy_suffix: &str) -> ConsulEr
 
 #[cfg(test)]
 mod tests {
+    use test_support::server::{Recorder, Response};
+
     use super::super::settings::Tls;
     use super::*;
 
@@ -393,6 +401,25 @@ mod tests {
     fn error_messages_match_the_go_client() {
         let error = status_error(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n", "");
         assert_eq!(error.to_string(), "Unexpected response code: 500 (No path to datacenter)");
+    }
+
+    #[tokio::test]
+    async fn gzip_is_requested_and_its_output_is_bounded() {
+        let compress = |bytes: &[u8]| {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            io::Write::write_all(&mut encoder, bytes).unwrap();
+            encoder.finish().unwrap()
+        };
+        let leader = compress(b"\"10.0.0.1:8300\"");
+        let oversized = compress(&vec![b' '; 1 << 20]).repeat((RESPONSE_MAX >> 20) + 1);
+        let truncated = leader[..leader.len() - 4].to_vec();
+        for (body, expected) in [(leader, "Leader(true)"), (oversized, "exceeds 128 MiB"), (truncated, "gzip: ")] {
+            let server = Recorder::start(move |_| Response::new(200, body.clone()).header("content-encoding", "gzip"));
+            let client = Client::new(&Settings { address: server.url(), ..Settings::default() }).await.unwrap();
+            let result = format!("{:?}", client.query(&Endpoint::LOCAL_LEADER).await);
+            assert!(result.contains(expected), "{result}");
+            assert!(server.requests()[0].head.contains("accept-encoding: gzip\n"));
+        }
     }
 
     #[tokio::test]
