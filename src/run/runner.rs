@@ -26,6 +26,7 @@ mod data_sources;
 mod directory_locks;
 mod fingerprint;
 mod first_run;
+mod hidden_inputs;
 mod interruption;
 mod inventory;
 mod last_planner;
@@ -56,8 +57,8 @@ mod terraform_tools;
 mod working_dir;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_base::clock;
@@ -103,6 +104,8 @@ pub struct Runner {
     pub terraform: TerraformTools,
     /// Gives runs access to their Terraform state.
     pub state: StateAccess,
+    /// The client of the Consul source, once the sources have started.
+    pub consul: OnceLock<quorate_source::consul::Client>,
     /// The metrics that runs update.
     pub metrics: Arc<Metrics>,
     /// Stores the output of runs.

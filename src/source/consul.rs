@@ -14,6 +14,7 @@ pub mod register;
 pub mod registration;
 mod request;
 mod response;
+mod revocation;
 pub mod settings;
 mod socket_budget;
 mod source;
@@ -23,6 +24,7 @@ mod watches;
 
 pub use client::Client;
 pub use error::ConsulError;
+pub use permissions::explain_empty_result;
 pub use registration::Registrar;
 pub use settings::Settings;
 pub use source::Consul;

@@ -12,6 +12,7 @@ mod many;
 mod newer;
 mod outages;
 mod queries;
+mod revoked;
 mod rights;
 mod watcher;
 

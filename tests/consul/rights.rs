@@ -21,12 +21,12 @@ const LIMITED: [&str; 6] = [
     "key_prefix \"old/\"",
 ];
 
-fn catalog(regexp: &str) -> ConsulQuery {
+pub(crate) fn catalog(regexp: &str) -> ConsulQuery {
     ConsulQuery::Catalog(CatalogQuery { regexp: regexp.to_owned(), ..CatalogQuery::default() })
 }
 
 /// Grants the token read access to `read` and denies access to `deny`.
-fn grant(consul: &WatchedConsul, read: &[&str], deny: &[&str]) {
+pub(crate) fn grant(consul: &WatchedConsul, read: &[&str], deny: &[&str]) {
     let rules = |all: &[&str], policy: &str| -> Vec<String> {
         all.iter().map(|rule| format!("{rule} {{ policy = \"{policy}\" }}\n")).collect()
     };
@@ -36,18 +36,18 @@ fn grant(consul: &WatchedConsul, read: &[&str], deny: &[&str]) {
 }
 
 /// Starts a Consul that blocks these endpoints. [`TOKEN`] has no permissions yet.
-fn start(blocked: &[&str]) -> WatchedConsul {
+pub(crate) fn start(blocked: &[&str]) -> WatchedConsul {
     let consul = WatchedConsul::with_acls(blocked);
     consul.put("acl/policy", &json!({"Name": "tasks", "Rules": ""}));
     consul.put("acl/token", &json!({"SecretID": TOKEN, "Policies": [{"Name": "tasks"}]}));
     consul
 }
 
-fn with_token(consul: &WatchedConsul) -> Settings {
+pub(crate) fn with_token(consul: &WatchedConsul) -> Settings {
     Settings { token: TOKEN.into(), ..consul.settings() }
 }
 
-fn fill(consul: &WatchedConsul) {
+pub(crate) fn fill(consul: &WatchedConsul) {
     for (node, name) in [("a", "web"), ("b", "web"), ("a", "api"), ("a", "db")] {
         consul.register_node(node, name, "passing");
     }
@@ -55,7 +55,7 @@ fn fill(consul: &WatchedConsul) {
     consul.put_key("app/y", "1");
 }
 
-async fn until_hidden(watcher: &mut TestWatcher, query: &ConsulQuery, missing: &str) {
+pub(crate) async fn until_hidden(watcher: &mut TestWatcher, query: &ConsulQuery, missing: &str) {
     let is_named =
         |(failed, error): &(ConsulQuery, ConsulError)| failed == query && error.to_string().contains(missing);
     watcher.until(&format!("{query} lacks {missing}"), |it| it.failures.iter().any(is_named)).await;

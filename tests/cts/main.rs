@@ -20,6 +20,7 @@ mod encryption;
 mod failover;
 mod getting_started;
 mod guards;
+mod hidden_services;
 mod incremental;
 mod key_names;
 mod kv;

@@ -129,6 +129,7 @@ impl Execution {
             progress,
             traces,
             state: build_state_access(settings, services, address),
+            consul: std::sync::OnceLock::new(),
         });
         if settings.mode == crate::settings::Mode::Daemon {
             runtime::spawn(quorate_run::runner::prune_providers(Arc::downgrade(&runner)));

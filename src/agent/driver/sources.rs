@@ -45,6 +45,9 @@ impl Sources {
     ) -> (Self, mpsc::UnboundedReceiver<Update>) {
         let (updates, receiver) = mpsc::unbounded_channel();
         let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seeds.session), &updates).await;
+        if let Some(client) = registry.consul_client() {
+            runner.consul.get_or_init(|| client);
+        }
         let sources = Self {
             registry: Arc::new(registry),
             runner,

@@ -240,9 +240,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Adds paragraphs to the end of the text.
+    /// Adds paragraphs to the end of the text. A warning about a missing permission replaces the one about no instances.
     pub fn append(&mut self, paragraphs: &[String]) {
         self.text.extend(paragraphs.iter().flat_map(|paragraph| ["\n\n", paragraph]));
+        crate::rollout::preview::remove_explained_warnings(&mut self.text);
     }
 }
 

@@ -3,13 +3,16 @@
 //! The text has addresses, so it requires the `operate` role, as every plan does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use quorate_cluster::collections::Collect as _;
 
-use crate::definition::{Instance, InventoryQuery, Query, Selector, TaskSpec, hashed_name};
+use crate::definition::{Instance, InventoryQuery, Query, Selector, SourceId, TaskSpec, hashed_name};
 
 /// The maximum number of additions, and of removals, that a plan lists.
 const LISTED_MAX: usize = 50;
+/// The text before and after the query in a [`hidden_query_warning`].
+const AROUND_HIDDEN_QUERY: [&str; 2] = ["Warning: Consul ACLs may hide ", " from agent "];
 
 /// What a task has applied.
 #[derive(Debug, Default)]
@@ -92,19 +95,34 @@ pub fn empty_service_warnings<'a>(spec: &TaskSpec, response: impl Fn(&Query) -> 
             _ => {}
         }
     }
-    let warning = |query: &Query| {
-        format!(
-            "Warning: {} has no instances for {query}. Check the name, the filter and the health checks.",
-            query.source()
-        )
-    };
-    empty_queries.iter().map(warning).collect()
+    empty_queries.iter().map(|query| empty_warning(&query.source(), query)).collect()
+}
+
+fn empty_warning(source: &SourceId, query: &dyn Display) -> String {
+    format!("Warning: {source} has no instances for {query}. Check the name, the filter and the health checks.")
+}
+
+/// Returns the warning for an empty Consul query that this agent's token cannot read.
+pub fn hidden_query_warning(query: &Query, agent: &str, reason: &str) -> String {
+    let [before, after] = AROUND_HIDDEN_QUERY;
+    format!("{before}{query}{after}{agent}, because {reason}. This plan treats the result as empty.")
+}
+
+/// Removes the warnings about empty services from a plan that has a [`hidden_query_warning`] for them. The executor
+/// writes one kind and the leader may write the other, so only the text has both.
+pub(crate) fn remove_explained_warnings(plan: &mut String) {
+    let [before, after] = AROUND_HIDDEN_QUERY;
+    let queries = plan.lines().filter_map(|line| Some(line.strip_prefix(before)?.rsplit_once(after)?.0));
+    let explained: Vec<_> = queries.map(|query| format!("\n\n{}", empty_warning(&SourceId::Consul, &query))).collect();
+    for paragraph in explained {
+        *plan = plan.replace(&paragraph, "");
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::definition::consul_query::ServiceQuery;
+    use crate::definition::consul_query::{ConsulQuery, ServiceQuery};
     use crate::definition::spec::{ModuleInput, NamedService, Services, Work};
 
     fn web(id: &str, address: &str) -> Instance {
@@ -139,6 +157,19 @@ mod tests {
         let text = AppliedInstances::default().describe_changes(&instances.iter().collect::<Vec<_>>());
         assert!(text.starts_with("Instances: 57 to add, 0 to remove") && text.ends_with("\n  + and 7 more"), "{text}");
         assert_eq!(text.lines().count(), LISTED_MAX + 2);
+    }
+
+    #[test]
+    fn a_missing_permission_replaces_only_the_warning_about_its_own_query() {
+        let [hidden, empty] = ["", "dc2"].map(|datacenter| {
+            let query = ServiceQuery { name: "web".into(), datacenter: datacenter.into(), ..ServiceQuery::default() };
+            Query::Consul(ConsulQuery::Service(query))
+        });
+        let [explained, kept] = [&hidden, &empty].map(|query| empty_warning(&SourceId::Consul, query));
+        let permission = hidden_query_warning(&hidden, "a1", "its token is missing something");
+        let mut plan = ["No changes.", &explained, &kept, &permission].join("\n\n");
+        remove_explained_warnings(&mut plan);
+        assert_eq!(plan, ["No changes.", &kept, &permission].join("\n\n"));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
 use super::working_dir::WorkingDir;
-use super::{RunOutcome, Runner, boot, module_warnings, speculative};
+use super::{RunOutcome, Runner, boot, hidden_inputs, module_warnings, speculative};
 
 /// One attempt of a run on this agent.
 pub(super) struct Attempt<'a> {
@@ -44,8 +44,17 @@ impl<'a> Attempt<'a> {
 
     pub(super) async fn run(&self) -> RunOutcome {
         let Self { runner, start, .. } = *self;
-        let AttemptResult { outcome, result: client_result, fingerprint, counts_as_run, is_guardian_lost, exit_code } =
-            self.attempt().await;
+        let AttemptResult {
+            outcome,
+            result: mut client_result,
+            fingerprint,
+            counts_as_run,
+            is_guardian_lost,
+            exit_code,
+        } = self.attempt().await;
+        if let (RunKind::Inspect, Some(OneOffResult::Plan(plan))) = (start.kind, &mut client_result) {
+            plan.append(&Box::pin(hidden_inputs::warnings(runner, start)).await);
+        }
         if let Some(live_log) = runner.logs.get(start.run) {
             live_log.push_message(&outcome_line(&outcome));
         }

@@ -14,14 +14,14 @@ use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::Settings;
 use super::error::ConsulError;
-use super::request::{Blocking, Endpoint};
+use super::request::{Blocking, Endpoint, Scope};
 use super::response::{Content, parse};
 use super::settings::Credentials;
+use super::{Settings, gzip};
 use crate::http::{self, Http, HttpError, ServerAddress, format_causes, unix_socket_path};
 
-/// Maximum response size. A KV prefix may be large, and 5,000 instances of 500 services take about 10 MiB.
+/// Maximum response size, before and after decompression. A KV prefix may be large, and 5,000 instances of 500 services take about 10 MiB.
 const RESPONSE_MAX: usize = 128 * 1024 * 1024;
 /// What must be escaped in a segment before `Url` gets the path.
 const SEGMENT_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'\\').add(b'%').add(b'?').add(b'#');
@@ -175,7 +175,18 @@ impl Client {
 
     /// The request that reads an endpoint.
     pub(super) fn get(&self, endpoint: &Endpoint, blocking: Option<Blocking>) -> reqwest::RequestBuilder {
-        let mut url = self.url(&endpoint.path());
+        self.get_path(&endpoint.path(), endpoint, blocking)
+    }
+
+    /// The request that reads a service's `service-defaults` config entry.
+    pub(super) fn get_service_defaults(&self, scope: &Scope, name: &str) -> reqwest::RequestBuilder {
+        // The node list has no parameters other than its scope.
+        self.get_path(&["v1", "config", "service-defaults", name], &Endpoint::Nodes(scope.clone()), None)
+    }
+
+    /// The request that reads a path with the parameters of an endpoint.
+    fn get_path(&self, path: &[&str], endpoint: &Endpoint, blocking: Option<Blocking>) -> reqwest::RequestBuilder {
+        let mut url = self.url(path);
         let parameters = endpoint.parameters(blocking, &self.settings.namespace, &self.settings.partition);
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);

@@ -58,7 +58,7 @@ pub enum ConsulError {
     /// The response is ignored, because ACLs may have filtered out entries.
     #[error(
         "Consul ACLs may be filtering results for this agent, because {} is missing {missing}; {}",
-        if *.has_token { "its token" } else { "it has no token, and the anonymous token" },
+        describe_token(*.has_token),
         if *.has_token { "add that to the token's policy, or see `quorate task accept-hidden -help`" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
     )]
     HiddenByAcl {
@@ -97,6 +97,11 @@ pub enum ConsulError {
     /// The query itself is invalid.
     #[error("invalid query: {0}")]
     Query(String),
+}
+
+/// Returns the subject of a sentence about an agent's missing permissions.
+pub(super) fn describe_token(has_token: bool) -> &'static str {
+    if has_token { "its token" } else { "it has no token, and the anonymous token" }
 }
 
 impl ConsulError {

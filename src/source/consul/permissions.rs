@@ -19,10 +19,11 @@ use quorate_core::task::SeenNames;
 
 use super::acl::{self, Permission};
 use super::client::Client;
-use super::error::ConsulError;
+use super::error::{ConsulError, describe_token};
 use super::plan::{self, CompiledQuery};
 use super::request::Endpoint;
 use super::response::Content;
+use super::revocation;
 use crate::Resources;
 
 /// The baseline that a response is compared with.
@@ -68,10 +69,13 @@ pub(super) struct PermissionCheck {
     pub(super) is_filtered: bool,
     /// Whether a response since the last accepted one shrank as if permissions were revoked.
     pub(super) is_suspect: bool,
+    /// The permissions to confirm with a server (see [`revocation`]). Consul logs each such request for a service as an
+    /// error, so a repeated check has none.
+    pub(super) unconfirmed: Vec<Permission>,
 }
 
-/// The reason that a response is accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The result of a permission check that the Consul agent did not deny.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum AclCheckOutcome {
     /// ACLs are disabled.
     AclsDisabled,
@@ -79,16 +83,23 @@ pub(super) enum AclCheckOutcome {
     Allowed,
     /// The permissions are unknown. The loss is partial, and is accepted once a second response confirms it.
     Unverified,
+    /// A server denies a permission, so the Consul agent's ACL cache is outdated.
+    Revoked(ConsulError),
+    /// The token sees no node, so the Consul agent's ACL cache may be outdated.
+    NoVisibleNode,
 }
 
 /// Whether the response must pass [`verify`] before it is accepted.
 pub(super) fn needs_verification(query: &ConsulQuery, baseline: &Baseline, data: &Data) -> bool {
-    // Consul denies access to a single key with 403.
-    let is_list = !matches!(query, ConsulQuery::Kv(query) if !query.recurse);
-    is_list
+    is_list(query)
         && baseline
             .permissions_for_lost_entries(data)
             .map_or_else(|| data.is_empty(), |permissions| !permissions.is_empty())
+}
+
+/// Whether Consul filters the query's response. It denies access to a single key with 403 instead.
+fn is_list(query: &ConsulQuery) -> bool {
+    !matches!(query, ConsulQuery::Kv(query) if !query.recurse)
 }
 
 /// Returns the ACL permissions needed to read these services, nodes and keys.
@@ -106,10 +117,15 @@ pub(super) async fn verify(
     resources: Option<&dyn Resources>,
 ) -> Result<AclCheckOutcome, ConsulError> {
     if let Some(required_permissions) = permission_check.baseline.permissions_for_lost_entries(&permission_check.data) {
-        return verify_loss(client, permission_check, &required_permissions).await;
+        return match verify_loss(client, permission_check, &required_permissions).await? {
+            AclCheckOutcome::AclsDisabled => Ok(AclCheckOutcome::AclsDisabled),
+            outcome => Ok(revocation::detect(client, permission_check).await.unwrap_or(outcome)),
+        };
     }
-    let (result, query) =
-        (verify_first_response(client, permission_check).await, Query::Consul(permission_check.query.clone()));
+    let (result, query) = (
+        verify_first_response(client, &permission_check.query, permission_check.is_filtered).await,
+        Query::Consul(permission_check.query.clone()),
+    );
     if let (Err(error), Some(resources)) = (&result, resources)
         && error.is_withheld_by_acl()
         && !resources.could_be_removed(&query).await
@@ -118,6 +134,26 @@ pub(super) async fn verify(
         return Ok(AclCheckOutcome::Allowed);
     }
     result
+}
+
+/// Returns the missing permission that may be the reason for a query's empty result, as a clause that starts with "its
+/// token". Returns `None` if the token can read what the query selects, or if that is unknown.
+pub async fn explain_empty_result(client: &Client, query: &ConsulQuery) -> Option<String> {
+    if !is_list(query) || client.acls_disabled() {
+        return None;
+    }
+    let is_filtered = match query {
+        ConsulQuery::Service(query) => {
+            client.query_with_index(&Endpoint::for_service(query), None, None).await.ok()?.is_filtered
+        }
+        _ => false,
+    };
+    match verify_first_response(client, query, is_filtered).await {
+        Err(ConsulError::HiddenByAcl { missing, has_token }) => {
+            Some(format!("{} is missing {missing}", describe_token(has_token)))
+        }
+        _ => None,
+    }
 }
 
 /// Checks that the token may still read the entries that disappeared from a response.
@@ -144,9 +180,9 @@ async fn verify_loss(
 /// Verifies a query's first response if it is empty. Accepts it if the token may read what the query selects.
 async fn verify_first_response(
     client: &Client,
-    permission_check: &PermissionCheck,
+    query: &ConsulQuery,
+    is_filtered: bool,
 ) -> Result<AclCheckOutcome, ConsulError> {
-    let query = &permission_check.query;
     let (subject_permissions, any_node) = (query_permissions(query), Permission::Node(String::new()));
     let mut required_permissions = subject_permissions.clone();
     required_permissions.extend(query.lists_instances().then(|| any_node.clone()));
@@ -170,7 +206,7 @@ async fn verify_first_response(
     if missing.contains(&any_node) && !can_read_nodes(client, query).await? {
         return missing_error("node:read for the nodes of the instances".to_owned());
     }
-    if permission_check.is_filtered {
+    if is_filtered {
         let description = if query.lists_instances() {
             "node:read or service:read for all instances"
         } else {

@@ -5,7 +5,7 @@
 //!
 //! A Consul agent caches ACLs, while the servers filter by the latest ones. So a successful check is distrusted for a
 //! while if the response itself looks filtered: it shrank without an index change, or Consul started to report
-//! filtering.
+//! filtering. The same applies if a server contradicts the check (see [`revocation`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,11 @@ use quorate_core::definition::consul_query::ConsulQuery;
 
 use super::{BACKOFF, ConfirmationPeriod, Output, Watches};
 use crate::SETTLE_DELAY;
+use crate::consul::acl::Permission;
 use crate::consul::error::ConsulError;
-use crate::consul::permissions::{self, AclCheckOutcome, PermissionCheck};
-use crate::consul::plan;
+use crate::consul::permissions::{self, AclCheckOutcome, Baseline, PermissionCheck};
 use crate::consul::request::Endpoint;
+use crate::consul::{plan, revocation};
 
 /// Concurrent permission checks per datacenter. Each has its own connection.
 const PERMISSION_CHECKS_MAX: usize = 2;
@@ -43,6 +44,24 @@ struct WithheldResponse {
     is_repeated: bool,
     denials: u32,
     error: Option<ConsulError>,
+    /// The permissions that were sent to a server for confirmation since the last denial.
+    sent_to_server: Vec<Permission>,
+    /// Until when a server's response overrides a successful check, and the error to report meanwhile.
+    contradicted: Option<(Duration, ConsulError)>,
+}
+
+impl WithheldResponse {
+    /// Returns the permissions that a check at this time must confirm with a server, and records them as sent. That is
+    /// pointless for a check that cannot accept the response.
+    fn take_unconfirmed(&mut self, baseline: &Baseline, now: Duration) -> Vec<Permission> {
+        if self.is_stale || self.contradicted.as_ref().is_some_and(|(until, _)| now < *until) {
+            return Vec::new();
+        }
+        let mut permissions = revocation::permissions_to_confirm(baseline, &self.data);
+        permissions.retain(|permission| !self.sent_to_server.contains(permission));
+        self.sent_to_server.extend(permissions.iter().cloned());
+        permissions
+    }
 }
 
 #[derive(Debug)]
@@ -61,6 +80,7 @@ impl WithheldResponses {
     pub(super) fn mark_stale(&mut self, now: Duration) {
         for withheld in self.0.values_mut() {
             withheld.is_stale = true;
+            withheld.sent_to_server.clear();
             if let Stage::Due(due) = &mut withheld.stage {
                 *due = now;
             }
@@ -103,6 +123,8 @@ impl Watches {
                 is_repeated: false,
                 denials: 0,
                 error: None,
+                sent_to_server: Vec::new(),
+                contradicted: None,
             };
             self.queries.withheld.0.insert(query.clone(), withheld);
             return;
@@ -137,11 +159,12 @@ impl Watches {
                 > self.queries.states.get(&query).map(|query_state| query_state.current_at);
             let Some(withheld) = self.queries.withheld.0.get_mut(&query) else { return };
             let (ticket, data) = (self.next_ticket, Arc::clone(&withheld.data));
+            let unconfirmed = withheld.take_unconfirmed(&baseline, now);
             self.next_ticket += 1;
             withheld.stage = Stage::Checking { ticket, data: Arc::clone(&data), since: now };
             self.outputs.push_back(Output::CheckPermissions {
                 ticket,
-                check: PermissionCheck { query, baseline, data, is_filtered, is_suspect },
+                check: PermissionCheck { query, baseline, data, is_filtered, is_suspect, unconfirmed },
             });
         }
     }
@@ -160,12 +183,25 @@ impl Watches {
             _ => None,
         });
         let Some((query, data, since)) = pending_check else { return };
-        let cached_until = self
-            .acl_suspected_at(&query)
-            .map(|suspected_at| suspected_at + ACL_CACHE_TTL)
-            .filter(|until| since < *until);
+        let suspected_until = self.acl_suspected_at(&query).map(|suspected_at| suspected_at + ACL_CACHE_TTL);
         let Some(withheld) = self.queries.withheld.0.get_mut(&query) else { return };
-        match (result, cached_until) {
+        match &result {
+            Ok(AclCheckOutcome::Revoked(error)) => {
+                // The cache may last longer than its default, so the server has the last word.
+                withheld.sent_to_server.clear();
+                withheld.contradicted = Some((now + ACL_CACHE_TTL, error.clone()));
+            }
+            Ok(AclCheckOutcome::NoVisibleNode) => {
+                withheld.contradicted = Some((now + ACL_CACHE_TTL, ConsulError::AclFilteringSuspected));
+            }
+            Ok(_) => {}
+            Err(_) => withheld.sent_to_server.clear(),
+        }
+        let suspicion = suspected_until
+            .filter(|_| result == Ok(AclCheckOutcome::Allowed))
+            .map(|until| (until, ConsulError::AclFilteringSuspected));
+        let distrust = withheld.contradicted.clone().into_iter().chain(suspicion).find(|(until, _)| since < *until);
+        match (result, distrust) {
             (Err(error), _) => {
                 let wait = BACKOFF.saturating_mul(1 << withheld.denials.min(6)).min(RETRY_MAX);
                 self.keep_withholding(&query, error, now + wait);
@@ -180,10 +216,8 @@ impl Watches {
                 self.queries.unconfirmed.insert(query.clone());
                 self.evaluate(&query, now);
             }
-            (Ok(AclCheckOutcome::Allowed), Some(until)) => {
-                self.keep_withholding(&query, ConsulError::AclFilteringSuspected, until.min(now + RETRY_MAX));
-            }
-            (Ok(outcome), _) => {
+            (Ok(_), Some((until, error))) => self.keep_withholding(&query, error, until.min(now + RETRY_MAX)),
+            (Ok(outcome), None) => {
                 if outcome == AclCheckOutcome::Unverified {
                     tracing::warn!(
                         %query,

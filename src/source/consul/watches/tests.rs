@@ -28,6 +28,10 @@ struct Bench {
     rights: Result<AclCheckOutcome, ConsulError>,
     /// The datacenter whose permission checks get no response.
     hanging: Option<&'static str>,
+    /// The result of a permission check that queries a server, if it differs.
+    from_server: Option<AclCheckOutcome>,
+    /// The number of permissions that were sent to a server.
+    server_requests: usize,
 }
 
 fn service(name: &str) -> ConsulQuery {
@@ -84,6 +88,8 @@ impl Bench {
             answers_pings: true,
             rights: Ok(AclCheckOutcome::AclsDisabled),
             hanging: None,
+            from_server: None,
+            server_requests: 0,
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
         bench.drain();
@@ -100,8 +106,12 @@ impl Bench {
                     self.known.insert(endpoint, known_index);
                 }
                 Output::CheckPermissions { check, .. } if self.hanging == Some(plan::datacenter(&check.query)) => {}
-                Output::CheckPermissions { ticket, .. } => {
-                    self.watches.handle_permission_check(ticket, self.rights.clone(), self.now);
+                Output::CheckPermissions { ticket, check } => {
+                    let reaches_server = self.rights.is_ok() && !check.unconfirmed.is_empty();
+                    self.server_requests += if reaches_server { check.unconfirmed.len() } else { 0 };
+                    let result =
+                        self.from_server.clone().filter(|_| reaches_server).map_or_else(|| self.rights.clone(), Ok);
+                    self.watches.handle_permission_check(ticket, result, self.now);
                 }
                 Output::Ping(datacenter) => self.watches.handle_ping(datacenter, self.answers_pings, self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),

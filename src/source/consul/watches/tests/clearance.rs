@@ -164,3 +164,52 @@ fn a_loss_right_after_a_token_change_is_suspect_even_if_the_old_token_was_limite
     bench.serve(5, &at(&web), 9, &on_nodes(&["a"]));
     assert_eq!(bench.notices, [(web, Err(ConsulError::AclFilteringSuspected))]);
 }
+
+/// The service has just lost its instances, and the Consul agent confirms all permissions.
+fn emptied(from_server: Option<AclCheckOutcome>, is_filtered: bool) -> (Bench, ConsulQuery) {
+    let (mut bench, web) = watching();
+    bench.from_server = from_server;
+    bench.reply_with(&at(&web), Reply { index: 8, content: Some(on_nodes(&[])), is_filtered, is_streamed: false });
+    (bench, web)
+}
+
+#[test]
+fn a_denial_by_a_server_outlasts_the_acl_cache_of_the_consul_agent() {
+    let (mut bench, web) = emptied(Some(AclCheckOutcome::Revoked(hidden())), false);
+    bench.serve(30, &at(&web), 8, &on_nodes(&[]));
+    assert_eq!(bench.server_requests, 1);
+    // This cache lasts longer than the default.
+    bench.serve(20, &at(&web), 8, &on_nodes(&[]));
+    bench.rights = Err(hidden());
+    bench.serve(600, &at(&web), 8, &on_nodes(&[]));
+    assert_eq!((&bench.notices[..], bench.server_requests), (&[(web.clone(), Err(hidden()))][..], 2));
+    (bench.rights, bench.from_server) = (Ok(AclCheckOutcome::Allowed), None);
+    bench.serve(10, &at(&web), 8, &on_nodes(&[]));
+    assert_eq!((bench.news(), bench.server_requests), (vec![(web, 0)], 3));
+}
+
+#[test]
+fn restored_instances_end_the_wait_for_the_acl_cache() {
+    let (mut bench, web) = emptied(Some(AclCheckOutcome::Revoked(hidden())), false);
+    bench.serve(2, &at(&web), 8, &on_nodes(&[]));
+    bench.serve(10, &at(&web), 8, &on_nodes(&["a", "b", "c"]));
+    assert_eq!((bench.news(), bench.watches.faults().len()), (vec![(web, 3)], 0));
+}
+
+#[test]
+fn a_suspect_loss_waits_for_the_acl_cache_with_one_request_to_a_server() {
+    for (from_server, is_filtered) in [(Some(AclCheckOutcome::NoVisibleNode), false), (None, true)] {
+        let (mut bench, web) = emptied(from_server, is_filtered);
+        bench.serve(ACL_CACHE_TTL.as_secs() - 1, &at(&web), 8, &on_nodes(&[]));
+        assert_eq!(bench.notices, [(web.clone(), Err(ConsulError::AclFilteringSuspected))]);
+        bench.serve(5, &at(&web), 8, &on_nodes(&[]));
+        assert_eq!((bench.news(), bench.server_requests), (vec![(web, 0)], 1), "{is_filtered}");
+    }
+}
+
+#[test]
+fn a_service_that_keeps_an_instance_needs_no_server() {
+    let (mut bench, web) = watching();
+    bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
+    assert_eq!((bench.news(), bench.server_requests), (vec![(web, 1)], 0));
+}
