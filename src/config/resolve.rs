@@ -47,6 +47,7 @@ use std::path::{Component, Path, PathBuf};
 pub(super) use buffer::api as api_buffer;
 pub(super) use executors::warn_unused_run_on;
 pub(super) use paths::check_task_overlaps;
+pub(super) use policy::warn_unbuffered_guard;
 use quorate_core::task::SchedulerSettings;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;

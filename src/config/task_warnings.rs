@@ -8,7 +8,7 @@ use quorate_core::definition::{Query, TaskSpec};
 use quorate_source::filter::consul_health_warning;
 
 use super::raw::RawRoot;
-use super::resolve::{warn_ineffective_rollout, warn_undefined_providers, warn_unused_run_on};
+use super::resolve::{warn_ineffective_rollout, warn_unbuffered_guard, warn_undefined_providers, warn_unused_run_on};
 use super::span::Span;
 use super::task_object::{ParsedTask, parse, to_unredacted_object};
 use super::{Diagnostic, Settings, Severity};
@@ -26,6 +26,7 @@ pub fn for_sent(spec: &TaskSpec, settings: &Settings) -> Vec<String> {
         return Vec::new();
     };
     warn_ineffective_rollout(&raw, spec, &settings.blocks, &mut warnings);
+    warn_unbuffered_guard(&raw, spec, &mut warnings);
     warn_undefined_providers(&raw, spec, settings, &mut warnings);
     if settings.runs.executors != Executors::Members {
         warn_unused_run_on(&raw, &mut warnings);

@@ -128,6 +128,26 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Diagnosti
     }
 }
 
+/// Warns if `max_change_percent` is the only guard of a task that runs for each change. The guard compares with the last
+/// run, and failing health checks remove one instance at a time.
+pub(crate) fn warn_unbuffered_guard(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
+    let is_buffered = spec.buffer.is_some_and(|buffer| !buffer.min.is_zero());
+    if let Some(percent) = &task.max_change_percent
+        && spec.guards.min_instances.is_none()
+        && !is_buffered
+        && spec.condition.queries().iter().any(Query::lists_instances)
+    {
+        let message = format!(
+            "without a buffer period, `max_change_percent` does not stop task {} from removing instances one at a time",
+            spec.name
+        );
+        let warning = Diagnostic::agent_warning(message).at(&percent.key, "compares only with the previous run");
+        problems.add(
+            warning.help("set `min_instances`, because a broken health check fails on one instance after another"),
+        );
+    }
+}
+
 /// Validates a task-level or top-level `warn_behind`.
 pub(super) fn warn_behind(raw: Option<&Spanned<Duration>>, problems: &mut Diagnostics) -> Option<Duration> {
     let raw = raw?;

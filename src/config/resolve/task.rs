@@ -61,7 +61,9 @@ pub(super) fn tasks(
             }
             names.entry(lowercased).or_insert(&name.span);
         }
-        specs.push(resolve_task(block, TaskFormat::File, raw, context, config_context, problems));
+        let spec = resolve_task(block, TaskFormat::File, raw, context, config_context, problems);
+        policy::warn_unbuffered_guard(&block.value, &spec, problems);
+        specs.push(spec);
     }
     specs
 }

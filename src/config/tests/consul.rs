@@ -182,6 +182,29 @@ fn the_policy_block_configures_retries_and_parking() {
 }
 
 #[test]
+fn a_percentage_guard_needs_a_buffer_period_or_a_minimum() {
+    use crate::task_warnings::{for_configured, for_sent, for_status};
+
+    let (off, web) = ("buffer_period { enabled = false }", r#"condition "services" { names = ["web"] }"#);
+    let scheduled = r#"condition "schedule" { cron = "@daily" } module_input "services" { names = ["web"] }"#;
+    for (global, own, warns) in [
+        (off, web.to_owned(), true),
+        ("", format!("{web} {off}"), true),
+        ("", format!("{web} buffer_period {{ min = \"0s\" }}"), true),
+        ("", web.to_owned(), false),
+        (off, format!("{web} buffer_period {{ min = \"5s\" }}"), false),
+        (off, format!("{web} min_instances = 2"), false),
+        (off, scheduled.to_owned(), false),
+    ] {
+        let settings = with(&format!("{global}\n{}", task(&format!("max_change_percent = 50 {own}"))), &[]);
+        let spec = &settings.tasks[0];
+        let counts = [for_configured("t", &settings), for_sent(spec, &settings), for_status(spec, &settings)]
+            .map(|warnings| warnings.concat().matches("set `min_instances`").count());
+        assert_eq!(counts, [usize::from(warns), usize::from(warns), 0], "{global} {own}");
+    }
+}
+
+#[test]
 fn an_empty_string_is_treated_as_unset() {
     let driver = "driver \"terraform\" { version = \"\" path = \"\" backend \"pg\" {} }";
     let settings = with(&format!("{driver}\n{}", task("")), &[]).terraform;
