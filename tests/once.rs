@@ -54,6 +54,7 @@ fn once_runs_all_tasks_in_order_including_scheduled_ones_and_creates_no_data_dir
     assert_eq!(ran(dir.path()), ["z", "yearly", "a"]);
     assert!(log.contains("all tasks completed once") && log.contains("graceful shutdown"), "{log}");
     assert!(!log.contains("no leader is known"), "{log}");
+    assert!(log.lines().any(|line| line.contains("INFO") && line.contains("leadership lost")), "{log}");
     assert!(!dir.path().join("quorate-data").exists(), "a daemon's directory is not touched");
 }
 

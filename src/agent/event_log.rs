@@ -43,12 +43,16 @@ pub(super) fn log(event: &Event) {
         Event::LeaseSuspended { epoch } => {
             warn!(%epoch, "the wall clock jumped: no runs start until the lease is renewed");
         }
-        Event::LeaseLost { epoch, reason } => warn!(%epoch, reason = reason, why = reason, "leadership lost"),
-        Event::LeaderChanged { leader: Some(leader), epoch, gap } => {
+        Event::LeaseLost { epoch, reason, is_planned: true } => {
+            info!(%epoch, reason = reason, why = reason, "leadership lost");
+        }
+        Event::LeaseLost { epoch, reason, .. } => warn!(%epoch, reason = reason, why = reason, "leadership lost"),
+        Event::LeaderChanged { leader: Some(leader), epoch, gap, .. } => {
             // Millisecond precision is enough. Omit the field if this agent did not observe the gap.
             let leaderless_seconds = gap.map(|gap| (gap.as_secs_f64() * 1000.0).round() / 1000.0);
             info!(%leader, %epoch, leaderless_seconds, "new leader");
         }
+        Event::LeaderChanged { leader: None, epoch, is_planned: true, .. } => info!(%epoch, "no leader is known"),
         Event::LeaderChanged { leader: None, epoch, .. } => warn!(%epoch, "no leader is known"),
         Event::TransferLeadership { successor, reason, .. } => {
             let successor = successor.as_ref().map_or("nobody", |id| id.as_str());

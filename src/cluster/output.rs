@@ -200,6 +200,8 @@ pub enum Event {
         epoch: Epoch,
         /// Why the lease was lost.
         reason: String,
+        /// Whether this agent released the lease to complete a leadership transfer.
+        is_planned: bool,
     },
     /// The known leader has changed. It may be this agent, or there may be none.
     LeaderChanged {
@@ -209,6 +211,8 @@ pub enum Event {
         epoch: Epoch,
         /// The time since the end of the last known leader, if there is a new one.
         gap: Option<Duration>,
+        /// Whether the previous leader released its lease in a leadership transfer.
+        is_planned: bool,
     },
     /// A leadership transfer started. This agent must start no more runs, finish or stop the active ones, and then call
     /// `runs_stopped`.

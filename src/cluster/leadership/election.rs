@@ -163,7 +163,8 @@ impl Election {
             self.succession.record_new_leader();
         }
 
-        node.outputs.event(Event::LeaderChanged { leader, epoch: node.acceptor.highest_epoch(), gap: leaderless_time });
+        let (epoch, is_planned) = (node.acceptor.highest_epoch(), std::mem::take(&mut self.releases.is_planned));
+        node.outputs.event(Event::LeaderChanged { leader, epoch, gap: leaderless_time, is_planned });
     }
 
     // Voting.
@@ -348,7 +349,8 @@ impl Election {
         self.succession.back_off(node, Duration::ZERO, now);
         if leader_state.is_active() {
             self.releases.lost_epoch = Some(leader_state.epoch());
-            node.outputs.event(Event::LeaseLost { epoch: leader_state.epoch(), reason: reason.to_owned() });
+            let (epoch, is_planned) = (leader_state.epoch(), self.releases.is_planned);
+            node.outputs.event(Event::LeaseLost { epoch, reason: reason.to_owned(), is_planned });
         } else {
             node.outputs.event(Event::ClaimFailed { epoch: leader_state.epoch(), reason: reason.to_owned() });
         }
@@ -387,6 +389,7 @@ impl Election {
         };
         // The successor may have stopped or lost its data directory while the transfer waited for runs.
         let successor = transfer.successor.clone().filter(|id| self.succession.candidates(node).contains(&id));
+        self.releases.is_planned = true;
         self.lose_leadership(node, "this agent released its lease", now);
         self.releases.lost_epoch = None;
         let retired = self.succession.retired;

@@ -128,6 +128,7 @@ impl Hash for Releases {
             lost_epoch,
             // Informational.
             last_release: _,
+            is_planned: _,
         } = self;
         (released_epochs, last_received, pending, lost_epoch).hash(state);
     }

@@ -325,6 +325,32 @@ fn a_requested_step_down_is_not_postponed_by_active_runs() {
 }
 
 #[test]
+fn only_a_leadership_transfer_is_reported_as_planned() {
+    let now = at(Duration::ZERO);
+    let reports = |three: &mut [(u8, Leadership)]| {
+        let mut reports: Vec<_> = deliver_messages(three, now)
+            .into_iter()
+            .filter_map(|(number, event)| match event {
+                Event::LeaseLost { is_planned, .. } | Event::LeaderChanged { leader: None, is_planned, .. } => {
+                    Some((number, is_planned))
+                }
+                _ => None,
+            })
+            .collect();
+        reports.sort_unstable();
+        reports
+    };
+    for is_stopping in [false, true] {
+        let mut three = cluster_with_leader();
+        three[0].1.step_down("asked to", is_stopping, now);
+        three[0].1.runs_stopped(now);
+        assert_eq!(reports(&mut three), [(1, true), (1, true), (2, true), (3, true)]);
+        three[1].1.end_lease("its guardian exited", now);
+        assert_eq!(reports(&mut three), [(1, false), (2, false), (2, false), (3, false)]);
+    }
+}
+
+#[test]
 fn a_stopping_follower_is_not_a_candidate() {
     let mut three = cluster_with_leader();
     let now = at(Duration::ZERO);

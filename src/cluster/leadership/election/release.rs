@@ -82,6 +82,8 @@ pub(crate) struct Releases {
     pub(crate) last_received: Option<Body>,
     /// The last member to release its lease, and why.
     pub(crate) last_release: Option<(MemberId, &'static str)>,
+    /// Whether the known leader's lease ended in a leadership transfer. Reset when the known leader changes.
+    pub(crate) is_planned: bool,
     /// The release that is being retransmitted.
     pub(crate) pending: Option<PendingRelease>,
     /// The epoch of this process's last leadership term that ended without a release.
@@ -259,6 +261,7 @@ impl Releases {
         }
         self.last_received = Some(message);
         self.last_release = Some((holder.id.clone(), reason.as_str()));
+        self.is_planned = matches!(reason, ReleaseReason::Stopped | ReleaseReason::Transferred);
         let is_current = !node.processes.is_superseded(holder);
         if reason == ReleaseReason::ProcessExited && is_current && node.processes.is_latest(holder) {
             node.outputs.event(Event::ProcessEnded { id: holder.id.clone() });
