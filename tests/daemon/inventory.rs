@@ -1,6 +1,7 @@
 //! Inventories that run a program to list instances.
 
 mod built_in;
+mod changes;
 mod filters;
 mod plans;
 

@@ -131,5 +131,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         },
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
+        applied_instances: None,
+        discovered_instances: None,
     }
 }

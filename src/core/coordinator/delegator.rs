@@ -83,11 +83,11 @@ impl Delegator {
             (None, _) => return state.emit(Output::Run(Box::new(start))),
             (Some(member), None) => format!("{member} is no longer available"),
             (Some(member), Some(process)) => {
-                let StartAttempt { task, epoch, .. } = &start;
+                let StartAttempt { task, epoch, causes, .. } = &start;
                 let trigger = start.trigger.as_str();
                 let retry_suffix =
                     if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
-                info!(task = task.as_str(), %run, %epoch, %member, trigger, "delegating run to {member}{retry_suffix}");
+                info!(task = task.as_str(), %run, %epoch, %member, trigger, causes, "delegating run to {member}{retry_suffix}");
                 self.delegations.assign(assignment(&start.run_name, run, start.attempt, process, start.spec.grace));
                 return state.emit(Output::Assign(Box::new(start), member));
             }

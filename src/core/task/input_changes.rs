@@ -125,6 +125,21 @@ pub struct InputChanges {
 }
 
 impl InputChanges {
+    /// Returns the causes as one line, such as `-web-1 10.0.0.1:80, +web-7 10.0.0.7:80`, or `None` if there are none.
+    pub(super) fn describe_causes(&self) -> Option<String> {
+        let describe = |ChangedItem { change, name, address, .. }: &ChangedItem| {
+            let sign = match change {
+                ChangeAction::Removed => '-',
+                ChangeAction::Added => '+',
+                ChangeAction::Changed => '~',
+            };
+            address.as_ref().map_or_else(|| format!("{sign}{name}"), |address| format!("{sign}{name} {address}"))
+        };
+        let omitted = (self.omitted_causes > 0).then(|| format!("{} not listed", self.omitted_causes));
+        let parts: Vec<String> = self.causes.iter().map(describe).chain(omitted).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
     /// Returns the IDs of the removed instances that `causes` lists.
     pub(super) fn removed_ids(&self) -> impl Iterator<Item = &str> {
         let is_removal = |it: &&ChangedItem| it.kind == ChangedKind::Service && it.change == ChangeAction::Removed;

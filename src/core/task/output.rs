@@ -77,6 +77,8 @@ pub struct StartAttempt {
     pub epoch: Epoch,
     /// What triggered the run.
     pub trigger: Trigger,
+    /// The instances, keys and members that changed since the previous run, as text for the log.
+    pub causes: Option<String>,
     /// The kind of run.
     pub kind: RunKind,
     /// The manual action that replaces the task's normal work, if any.
@@ -422,6 +424,7 @@ mod tests {
             run: RunId::from_u128(0),
             epoch: Epoch(7),
             trigger: Trigger::Failover,
+            causes: None,
             kind: RunKind::Apply,
             manual: None,
             tick: None,

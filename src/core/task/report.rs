@@ -313,6 +313,10 @@ pub struct TaskReport {
     pub conflicts: Vec<KeyConflict>,
     /// The listening processes that were terminated after the last successful run, or after a later one.
     pub killed_listeners: Vec<String>,
+    /// The number of instances in the last successful apply, if that is known and the task uses instances.
+    pub applied_instances: Option<usize>,
+    /// The number of instances in the sources' latest responses, once all of them have responded.
+    pub discovered_instances: Option<usize>,
 }
 
 impl TaskReport {

@@ -270,6 +270,7 @@ impl Scheduler {
             run: run.id,
             epoch,
             trigger: run.trigger,
+            causes: run.input_changes.as_ref().and_then(|changes| changes.describe_causes()),
             kind: run.kind,
             manual,
             tick: None,

@@ -155,6 +155,17 @@ impl Sources {
         (self.faults.contains_key(query) || !self.has_responded(query)) && self.latest_result(spec, query).is_some()
     }
 
+    /// The number of distinct instances in the latest responses to these queries, before chain ordering. `None` if no
+    /// query lists instances, or one of them has no response.
+    pub(super) fn discovered_count(&self, queries: &[Query]) -> Option<usize> {
+        let results = queries.iter().filter(|query| query.lists_instances()).map(|query| self.data.get(query));
+        match results.collect::<Option<Vec<_>>>()?.as_slice() {
+            [] => None,
+            [result] => Some(result.hashes.len()),
+            results => Some(results.iter().flat_map(|it| &it.hashes).map(|(name, _)| *name).collect_set().len()),
+        }
+    }
+
     /// The sites with a stale query of this task, if it is a pool.
     pub(super) fn stale_sites(&self, task_state: &TaskState) -> Vec<Site> {
         let spec = &task_state.definition.spec;

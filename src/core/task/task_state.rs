@@ -181,6 +181,8 @@ pub(super) struct TaskState {
     pub(super) keeping: Option<Keeping>,
     /// The sites of a pool that were stale at the last scheduling pass.
     pub(super) stale_sites: Vec<Site>,
+    /// The number of instances that the sources listed at the last scheduling pass.
+    pub(super) discovered_instances: Option<usize>,
     /// The next time that an obstacle clears or a window opens or closes.
     pub(super) next_obstacle_change: Option<DateTime<Local>>,
     /// The obstacle that was last logged as a warning.
@@ -304,6 +306,7 @@ impl TaskState {
             obstacles: Vec::new(),
             keeping: None,
             stale_sites: Vec::new(),
+            discovered_instances: None,
             next_obstacle_change: None,
             logged_obstacle: None,
             out_of_sync: None,

@@ -112,6 +112,8 @@ fn report() -> TaskReport {
         stale_sites: Vec::new(),
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
+        applied_instances: Some(0),
+        discovered_instances: Some(0),
         no_executor_reason: None,
     }
 }

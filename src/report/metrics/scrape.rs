@@ -165,6 +165,7 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
         per_task(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))),
     )?;
     encode_out_of_sync_times(out, snapshot)?;
+    encode_instance_counts(out, snapshot)?;
     let help = "1 if an out-of-sync task needs operator action or has exceeded `warn_behind`, by task";
     let needs_attention =
         |task: &TaskReport| task.out_of_sync.as_ref().map(|it| i64::from(it.needs_attention() || it.is_overdue));
@@ -185,6 +186,19 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
         encode_executors(out, snapshot)?;
     }
     encode_sources(out, snapshot)
+}
+
+/// Encodes how many instances each task has applied, and how many its sources list.
+fn encode_instance_counts(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+    let per_task = |count: fn(&TaskReport) -> Option<usize>| {
+        let tasks = snapshot.tasks.iter();
+        tasks.filter_map(move |task| Some(([("task", task.name.as_str())], i64::try_from(count(task)?).ok()?)))
+    };
+    let help = "Service instances in the last successful apply, by task; absent before the first one";
+    labeled_gauge(out, "task_applied_instances", help, per_task(|task| task.applied_instances))?;
+    let help =
+        "Service instances in the latest responses of the task's sources, by task; absent until all have responded";
+    labeled_gauge(out, "task_discovered_instances", help, per_task(|task| task.discovered_instances))
 }
 
 /// Encodes since when and why tasks are out of sync.

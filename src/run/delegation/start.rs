@@ -29,6 +29,8 @@ pub(super) struct StartRecord {
     slot: Option<TaskName>,
     epoch: u64,
     trigger: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    causes: Option<String>,
     /// [`StartAttempt::tick`], as Unix time in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tick: Option<i64>,
@@ -71,6 +73,7 @@ impl StartRecord {
             slot: start.is_speculative().then(|| start.run_name.clone()),
             epoch: start.epoch.0,
             trigger: if start.kind == RunKind::Inspect { INSPECTION } else { start.trigger.as_str() }.to_owned(),
+            causes: start.causes.clone(),
             tick: start.tick.map(|tick| tick.timestamp()),
             attempt: start.attempt,
             uses_default_dir: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
@@ -119,6 +122,7 @@ impl StartRecord {
             run: self.run,
             epoch: Epoch(self.epoch),
             trigger,
+            causes: self.causes,
             kind,
             manual: None,
             tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),

@@ -294,8 +294,8 @@ async fn execute(
     start: &StartAttempt,
     work: Result<PreparedWork<'_>, AttemptError>,
 ) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
-    let StartAttempt { task, run, epoch, trigger, kind, .. } = start;
-    info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", kind.as_str());
+    let StartAttempt { task, run, epoch, trigger, kind, causes, .. } = start;
+    info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, causes, "{} task", kind.as_str());
     match work? {
         PreparedWork::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
         // A module run's future is large, and thousands of commands may run concurrently.

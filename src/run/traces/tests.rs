@@ -20,6 +20,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> StartAt
         run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,
+        causes: None,
         kind: quorate_core::task::RunKind::from_trigger(trigger),
         manual: None,
         tick: None,

@@ -1,8 +1,11 @@
 //! Read-only reporting on a task: its status, what it is waiting for, and which command would unblock it.
 
+use std::collections::BTreeSet;
+
 use quorate_cluster::collections::Sort as _;
 
 use super::{BufferState, Run, RunPhase, TaskState};
+use crate::definition::Query;
 use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::history::truncate_error;
@@ -22,6 +25,8 @@ impl TaskState {
                 (crate::definition::address::redact_credentials(&work.module), work.providers.clone())
             }
         };
+        let applied = self.history.saved().last_success.instances.as_ref();
+        let uses_instances = self.definition.queries.iter().any(Query::lists_instances);
         TaskReport {
             name: self.definition.spec.name.clone(),
             enabled: self.definition.enabled,
@@ -45,6 +50,8 @@ impl TaskState {
             stale_sites: self.stale_sites.clone(),
             conflicts: self.last_run.conflicts.clone(),
             killed_listeners: self.history.killed_listeners(),
+            applied_instances: applied.filter(|_| uses_instances).map(BTreeSet::len),
+            discovered_instances: self.discovered_instances,
         }
     }
 

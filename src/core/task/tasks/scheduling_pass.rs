@@ -241,6 +241,10 @@ impl SchedulingPass<'_> {
                 task_state.no_executor_reason = None;
             }
             let mut changed = self.outbox.log_obstacle(task_state);
+            // Responses do not reach a removed task.
+            let definition = &task_state.definition;
+            let discovered = self.sources.discovered_count(&definition.queries).filter(|_| !definition.is_removed());
+            changed |= std::mem::replace(&mut task_state.discovered_instances, discovered) != discovered;
             if is_leader && !self.scheduler.only_one_offs {
                 let previous_tick = task_state.schedule.next;
                 preemption::interrupt_stalled(task_state, self.scheduler, self.outbox, at);

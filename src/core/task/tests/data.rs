@@ -63,6 +63,21 @@ fn a_failover_run_waits_for_the_first_response_to_every_query() {
 }
 
 #[test]
+fn a_report_counts_distinct_instances_once_they_are_known() {
+    let mut world = World::new(vec![on_services("a", &["web", "db"]), command("plain")]);
+    let counts = |world: &World, task| (world.report(task).applied_instances, world.report(task).discovered_instances);
+    world.lead(1);
+    world.succeed();
+    world.data(&service("web"), instances(&["x", "y"]));
+    assert_eq!([counts(&world, "a"), counts(&world, "plain")], [(None, None); 2]);
+    world.data(&service("db"), instances(&["y", "z"]));
+    assert_eq!(counts(&world, "a"), (None, Some(3)));
+    world.succeed();
+    world.data(&service("web"), instances(&[]));
+    assert_eq!(counts(&world, "a"), (Some(3), Some(2)));
+}
+
+#[test]
 fn a_query_error_is_not_attributed_to_another_query_for_the_same_service() {
     let of = |filter: &str, namespace: &str| {
         let (filter, namespace) = (filter.to_owned(), namespace.to_owned());
