@@ -127,7 +127,10 @@ impl World {
         let is_extra = |it: &Server| it.site == FIRST || !self.kept.baseline.contains(it);
         let extras: Vec<Server> = self.sites.registered.iter().copied().filter(is_extra).collect();
         let server = match self.rng.index(6) {
-            0 if extras.iter().all(|it| it.site == FIRST) => Server { id: original.id, ..self.new_server(SITES[2]) },
+            // It never moves, because `min_instances` exempts the old address of a moved instance from the order.
+            0 if extras.iter().all(|it| it.site == FIRST) => {
+                Server { site: SITES[2], port: !original.port, ..original }
+            }
             1 => Server { port: original.port, ..self.new_server(FIRST) },
             2 if !extras.iter().any(|it| self.kept.baseline.contains(it)) => original,
             _ => self.new_server(FIRST),
