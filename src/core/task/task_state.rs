@@ -181,6 +181,8 @@ pub(super) struct TaskState {
     pub(super) keeping: Option<Keeping>,
     /// The sites of a pool that were stale at the last scheduling pass.
     pub(super) stale_sites: Vec<Site>,
+    /// The number of applied instances at the last scheduling pass, if they differ from the baseline.
+    pub(super) count_with_kept: Option<usize>,
     /// The number of instances that the sources listed at the last scheduling pass.
     pub(super) discovered_instances: Option<usize>,
     /// The next time that an obstacle clears or a window opens or closes.
@@ -306,6 +308,7 @@ impl TaskState {
             obstacles: Vec::new(),
             keeping: None,
             stale_sites: Vec::new(),
+            count_with_kept: None,
             discovered_instances: None,
             next_obstacle_change: None,
             logged_obstacle: None,

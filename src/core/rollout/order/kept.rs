@@ -147,6 +147,12 @@ impl RolloutOrder {
         progress.attempt.as_ref().map_or(progress.baseline.is_some(), |attempt| attempt.keeps_baseline)
     }
 
+    /// Returns the number of instances in a task's last success, if that had kept instances.
+    pub(crate) fn count_with_kept(&self, task: &str) -> Option<usize> {
+        let progress = &self.nodes.get(task)?.progress;
+        progress.baseline.as_ref().and(progress.last_applied()).map(|applied| ids(applied).len())
+    }
+
     /// Returns the input hashes of a task's last success.
     pub(crate) fn applied_hashes(&self, task: &str) -> Option<KeepHashes> {
         self.nodes.get(task)?.progress.hashes

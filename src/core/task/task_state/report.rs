@@ -50,7 +50,7 @@ impl TaskState {
             stale_sites: self.stale_sites.clone(),
             conflicts: self.last_run.conflicts.clone(),
             killed_listeners: self.history.killed_listeners(),
-            applied_instances: applied.filter(|_| uses_instances).map(BTreeSet::len),
+            applied_instances: self.count_with_kept.or(applied.filter(|_| uses_instances).map(BTreeSet::len)),
             discovered_instances: self.discovered_instances,
         }
     }

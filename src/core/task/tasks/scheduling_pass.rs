@@ -245,6 +245,7 @@ impl SchedulingPass<'_> {
             let definition = &task_state.definition;
             let discovered = self.sources.discovered_count(&definition.queries).filter(|_| !definition.is_removed());
             changed |= std::mem::replace(&mut task_state.discovered_instances, discovered) != discovered;
+            task_state.count_with_kept = self.sources.order.count_with_kept(task_state.name());
             if is_leader && !self.scheduler.only_one_offs {
                 let previous_tick = task_state.schedule.next;
                 preemption::interrupt_stalled(task_state, self.scheduler, self.outbox, at);

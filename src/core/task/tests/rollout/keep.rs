@@ -23,6 +23,7 @@ fn a_replacement_reaches_the_device_while_the_guard_keeps_its_status() {
     let obstacles = world.report("lb").obstacles;
     assert_eq!(obstacles.iter().map(Obstacle::command).collect::<Vec<_>>(), [Some("quorate task run lb")]);
     assert_eq!((world.report("lb").out_of_sync.unwrap().since, &world.notifications), (since, &vec!["guard"]));
+    assert_eq!((world.report("lb").applied_instances, world.report("lb").discovered_instances), (Some(4), Some(1)));
     assert!(world.logged("task is out of sync: guard: 3 of 3"));
 
     world.request("lb").unwrap();
