@@ -32,7 +32,7 @@ impl SyncCheck<'_> {
             desired: self.desired_state(task_state, &task_state.definition.spec),
             runs_only_on_schedule: task_state.definition.spec.runs_only_on_schedule(),
             forced_run_reason: self.forced_run_reason(task_state),
-            may_have_kept: self.sources.order.may_have_kept(task_state.name()),
+            may_have_kept: self.may_have_kept(task_state),
         };
         if !triggers.may_have_kept
             && let Some(results) = self.recover_applied_instances(task_state, triggers.desired)
@@ -119,6 +119,12 @@ impl SyncCheck<'_> {
             desired.chain_instances = self.sources.order.shared_instances_digest(&spec.name);
         }
         desired
+    }
+
+    /// Whether a task's device may have kept instances. Those that its chain retains too make no input differ.
+    fn may_have_kept(self, task_state: &TaskState) -> bool {
+        let (task, order) = (task_state.name(), &self.sources.order);
+        order.may_have_kept(task) || task_state.kept_inputs().is_some() && !order.deferred(task).is_empty()
     }
 
     /// Returns the reason that a task must run regardless of its desired state, if any.

@@ -48,15 +48,11 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let mut expected = instances.clone();
     if !deferred.is_empty() {
         let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
-        let discovered = results.flat_map(|result| &result.hashes).map(|(name, _)| *name);
         if spec.run.keeps_instances {
-            // What the chain retains must not release the guard, or each run would add to the baseline.
-            let placeholders = sources.order.placeholders(task_state.name());
-            expected.retain(|it| {
-                success.baseline().is_some_and(|baseline| baseline.contains(it)) && !placeholders.contains(it)
-            });
+            // Instances that the chain retains must not release the guard, or the next run would move the baseline.
+            expected.clear();
         }
-        expected.extend(discovered);
+        expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
     }
     let min = min_instances(spec);
     // A guard override propagates to the upstream task, whose success triggers this one again.

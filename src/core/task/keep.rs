@@ -48,10 +48,10 @@ fn kept_inputs(task_state: &TaskState, sources: &Sources, holds: &Holds) -> Resu
     let success = &task_state.history.saved().last_success;
     let baseline = success.instances.as_ref().filter(|_| success.inherited_baseline.is_none());
     let (Some(baseline), Some(applied)) = (baseline, order.applied_hashes(task)) else {
-        return Err("the instances of its last successful run are unknown");
+        return Err("the instances that it has applied are unknown");
     };
-    let instances = order.kept_instances(task).ok_or("the instances of its last successful run are unknown")?;
-    let instances = (sources.instances(spec) != *baseline).then_some(instances);
+    let instances = order.kept_instances(task).ok_or("the instances that it has applied are unknown")?;
+    let instances = (sources.instances(spec) != *baseline || !order.deferred(task).is_empty()).then_some(instances);
     let current = hashes(spec, &sources.run_inputs(spec, instances.as_ref()));
     let are_applied = current == applied && !order.has_attempt(task);
     // With nothing to add, a run would only delete the plan that an operator is reviewing.

@@ -122,15 +122,6 @@ impl RolloutOrder {
             || !node.position.upstream.iter().filter_map(|name| self.nodes.get(name)).any(lacks)
     }
 
-    /// Returns the hashed names of the removed instances that a task retains only until their replacements arrive.
-    pub(crate) fn placeholders(&self, task: &str) -> BTreeSet<u64> {
-        let choice = self.nodes.get(task).and_then(|node| node.choice.as_ref());
-        let placeholders = choice
-            .iter()
-            .flat_map(|choice| entries(&choice.by_query).filter(|it| choice.placeholders.contains(&it.id)));
-        placeholders.map(|it| hashed_name(it.instance)).collect_set()
-    }
-
     /// Whether a task's device may have kept instances, so that only a run without them puts the task in sync.
     pub(crate) fn may_have_kept(&self, task: &str) -> bool {
         self.nodes.get(task).is_some_and(|node| node.progress.may_have_kept())

@@ -274,7 +274,21 @@ fn a_crash_loop_does_not_grow_the_pool_of_a_task_in_a_chain() {
             assert_eq!(last_run, Some(format!("{guarded} {BASELINE} d:99 f{port}:1{port}")));
             assert_eq!(world.reason(guarded), Some("guard"));
         }
+        assert_eq!(world.notifications, ["guard"], "{guarded}");
     }
+}
+
+#[test]
+fn instances_that_a_later_task_still_has_do_not_release_the_guard() {
+    let mut tasks = linked(&["fw", "dns"]);
+    (tasks[0].guards.min_instances, tasks[0].run.keeps_instances) = (Some(3), true);
+    let mut world = applied(tasks);
+    for listed in ["d:4 e:5", "e:5 f:6"] {
+        world.register(listed);
+        let last_run = world.apply_all().into_iter().rfind(|run| run.starts_with("fw"));
+        assert_eq!(last_run, Some(format!("fw {BASELINE} {listed}")));
+    }
+    assert_eq!(world.notifications, ["guard"]);
 }
 
 #[test]
