@@ -44,7 +44,7 @@ fn a_guarded_task_is_behind_in_api_metrics_and_notifications_until_a_requested_r
     site.wait_all_succeeded(0);
     until("it is in sync", || task(&site, 2)["sync"]["state"] == "in-sync");
     consul.deregister("w2");
-    until("a notice names the command", || read(&site, "notices").ends_with("run: quorate task run t\n"));
+    until("a notice names the command", || read(&site, "notices").ends_with("run: quorate task inspect t\n"));
     let sync = task(&site, 2)["sync"].clone();
     assert_eq!((&sync["reason"]["name"], &sync["needs_person"]), (&json!("guard"), &json!(true)));
 
