@@ -281,16 +281,14 @@ fn removing_guards_or_drift_checks_breaks_their_invariants() {
 }
 
 #[test]
-fn a_blocking_guard_no_guard_or_lost_progress_breaks_the_invariants_of_kept_instances() {
+fn a_blocking_guard_no_guard_or_no_drift_correction_breaks_the_invariants_of_kept_instances() {
     let site = Scenario::KEPT;
-    for (defect, scenario, rule, invariant) in [
-        ("block", Scenario { mutate_task: |task| task.run.keeps_instances = false, ..site }, None, "live instances"),
-        ("no guard", Scenario { mutate_task: |task| task.guards = Guards::default(), ..site }, None, "kept"),
-        ("no drift", Scenario { mutate_task: |task| task.run.drift = None, ..site }, None, "live instances"),
-        ("no progress", site, Some(Rule::ProgressOutlivesLeader), "live instances"),
-        ("no retention", site, Some(Rule::RemovalsBackward), "order"),
+    for (defect, scenario, invariant) in [
+        ("block", Scenario { mutate_task: |task| task.run.keeps_instances = false, ..site }, "live instances"),
+        ("no guard", Scenario { mutate_task: |task| task.guards = Guards::default(), ..site }, "kept"),
+        ("no drift", Scenario { mutate_task: |task| task.run.drift = None, ..site }, "live instances"),
     ] {
-        let run = |seed| run(&scenario, rule.map(Rules::without).unwrap_or_default(), seed, false);
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
         assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
     }
 }

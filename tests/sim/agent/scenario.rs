@@ -576,7 +576,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     let has_extra = host.has_extra_task;
     if scenario.keeps_instances() {
-        return super::kept::tasks().chain(has_extra.then(|| command("extra", on_consul()))).collect();
+        let mut files: Vec<_> = super::kept::tasks().chain(has_extra.then(|| command("extra", on_consul()))).collect();
+        files.iter_mut().for_each(scenario.mutate_task);
+        return files;
     }
     if scenario.has_pools() {
         return super::pools::tasks().chain(has_extra.then(|| command("extra", on_consul()))).collect();
