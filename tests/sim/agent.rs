@@ -223,6 +223,8 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
         (site, Some(Rule::RemovalsBackward), "order"),
         (site, Some(Rule::ProgressOutlivesLeader), "order"),
         (Scenario::DEVICES_DELEGATED, Some(Rule::ProgressOutlivesLeader), "changes"),
+        (Scenario::KEPT, Some(Rule::RemovalsBackward), "order"),
+        (Scenario::KEPT, Some(Rule::ProgressOutlivesLeader), "order"),
         (site, Some(Rule::TargetOutlivesLeader), "interval"),
         (Scenario::DEVICES_DELEGATED, Some(Rule::TargetOutlivesLeader), "target"),
         (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, None, "window"),
