@@ -171,7 +171,9 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let mut dependency_checks = DependencyChecks::default();
     dependency_checks.require(&dependencies.into());
     for dependency in dependencies {
-        dependency_checks.finish_check(dependency, CheckOutcome::default(), true);
+        // `process` is exported only while it fails.
+        let failure = (dependency == Dependency::Process).then(String::new);
+        dependency_checks.finish_check(dependency, CheckOutcome { failure, ..CheckOutcome::default() }, true);
     }
     dependency_checks.record_preparation(StandbyReport::default(), [].into(), true);
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
