@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate::definition::consul_query::{ConsulQuery, ServiceQuery};
-use quorate::source::consul::{ConsulError, Settings};
+use quorate::source::consul::{Client, ConsulError, Settings, explain_empty_result};
 use serde_json::json;
 use test_support::server::accept_concurrently;
 
@@ -100,6 +100,31 @@ async fn a_token_that_sees_no_node_waits_for_the_acl_cache() {
         change_until(&server, watcher.until("a suspicion", |it| it.failures.contains(&suspicion))).await;
         assert!(watcher.told.iter().all(|(_, data)| data.len() == 2), "{:?}", watcher.told);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_other_services_of_a_regexp_do_not_prove_that_a_node_is_visible() {
+    let ((server, client), query) = (server_and_client(&[]), regexp("^(web|other)$"));
+    server.put("catalog/register", &json!({"Node": "c", "Address": "10.0.0.3", "Service": {"Service": "other"}}));
+    let mut watcher = watch(&client, std::slice::from_ref(&query)).await;
+    grant(&server, &[SERVICES], &[]);
+    let suspicion = (query, ConsulError::AclFilteringSuspected);
+    change_until(&server, watcher.until("a suspicion", |it| it.failures.contains(&suspicion))).await;
+    assert!(watcher.told.iter().all(|(_, data)| data.len() == 3), "{:?}", watcher.told);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_was_revoked_before_its_first_response_is_not_taken_for_empty() {
+    let ((server, settings), web, unknown) = (server_and_client(&[]), service("web"), service("unknown"));
+    grant(&server, &[SERVICES, NODES], &["service \"web\""]);
+    let mut watcher = TestWatcher::start(&settings, &[web.clone(), unknown.clone()]).await;
+    until_hidden(&mut watcher, &web, "is missing service:read for \"web\"").await;
+    watcher.until_instances(&unknown, &[]).await;
+    assert!(watcher.told.iter().all(|(query, _)| *query == unknown), "{:?}", watcher.told);
+
+    let client = Client::new(&settings).await.unwrap();
+    assert_eq!(explain_empty_result(&client, &web).await.unwrap(), "its token is missing service:read for \"web\"");
+    assert_eq!(explain_empty_result(&client, &unknown).await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

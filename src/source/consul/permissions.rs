@@ -116,24 +116,28 @@ pub(super) async fn verify(
     permission_check: &PermissionCheck,
     resources: Option<&dyn Resources>,
 ) -> Result<AclCheckOutcome, ConsulError> {
-    if let Some(required_permissions) = permission_check.baseline.permissions_for_lost_entries(&permission_check.data) {
-        return match verify_loss(client, permission_check, &required_permissions).await? {
-            AclCheckOutcome::AclsDisabled => Ok(AclCheckOutcome::AclsDisabled),
-            outcome => Ok(revocation::detect(client, permission_check).await.unwrap_or(outcome)),
-        };
+    let PermissionCheck { query, baseline, data, is_filtered, unconfirmed, .. } = permission_check;
+    let outcome = if let Some(required_permissions) = baseline.permissions_for_lost_entries(data) {
+        verify_loss(client, permission_check, &required_permissions).await?
+    } else {
+        let (result, query) = (verify_first_response(client, query, *is_filtered).await, Query::Consul(query.clone()));
+        let may_be_filtered = result.as_ref().map_or_else(ConsulError::is_withheld_by_acl, |it| {
+            *it == AclCheckOutcome::Allowed && !unconfirmed.is_empty()
+        });
+        if let Some(resources) = resources.filter(|_| may_be_filtered)
+            && !resources.could_be_removed(&query).await
+        {
+            if let Err(error) = result {
+                tracing::warn!(%query, "accepting an empty response, because its tasks have not created any resources for it yet: {error}");
+            }
+            return Ok(AclCheckOutcome::Allowed);
+        }
+        result?
+    };
+    if outcome == AclCheckOutcome::AclsDisabled {
+        return Ok(outcome);
     }
-    let (result, query) = (
-        verify_first_response(client, &permission_check.query, permission_check.is_filtered).await,
-        Query::Consul(permission_check.query.clone()),
-    );
-    if let (Err(error), Some(resources)) = (&result, resources)
-        && error.is_withheld_by_acl()
-        && !resources.could_be_removed(&query).await
-    {
-        tracing::warn!(%query, "accepting an empty response, because its tasks have not created any resources for it yet: {error}");
-        return Ok(AclCheckOutcome::Allowed);
-    }
-    result
+    Ok(revocation::detect(client, query, unconfirmed).await.unwrap_or(outcome))
 }
 
 /// Returns the missing permission that may be the reason for a query's empty result, as a clause that starts with "its
@@ -148,12 +152,17 @@ pub async fn explain_empty_result(client: &Client, query: &ConsulQuery) -> Optio
         }
         _ => false,
     };
-    match verify_first_response(client, query, is_filtered).await {
-        Err(ConsulError::HiddenByAcl { missing, has_token }) => {
-            Some(format!("{} is missing {missing}", describe_token(has_token)))
+    let error = match verify_first_response(client, query, is_filtered).await {
+        Ok(AclCheckOutcome::Allowed) => {
+            match revocation::detect(client, query, &revocation::named_service(query)).await? {
+                AclCheckOutcome::Revoked(error) => error,
+                _ => return None,
+            }
         }
-        _ => None,
-    }
+        result => result.err()?,
+    };
+    let ConsulError::HiddenByAcl { missing, has_token } = error else { return None };
+    Some(format!("{} is missing {missing}", describe_token(has_token)))
 }
 
 /// Checks that the token may still read the entries that disappeared from a response.

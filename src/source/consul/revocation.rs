@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use quorate_core::definition::Data;
-use quorate_core::definition::consul_query::KvQuery;
+use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
 use reqwest::{RequestBuilder, StatusCode};
 
 use super::acl::Permission;
 use super::client::Client;
-use super::permissions::{AclCheckOutcome, Baseline, PermissionCheck};
+use super::permissions::{AclCheckOutcome, Baseline};
 use super::plan;
 use super::request::{Endpoint, Scope};
 use super::response::{Content, parse};
@@ -21,9 +21,10 @@ use super::response::{Content, parse};
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the permissions that a server must confirm before `data` replaces the baseline: those of the services that
-/// disappeared, or of one of the lost keys. Consul has no request that it denies for a node.
-pub(super) fn permissions_to_confirm(baseline: &Baseline, data: &Data) -> Vec<Permission> {
-    let mut permissions = baseline.permissions_for_lost_entries(data).unwrap_or_default();
+/// disappeared, or of one of the lost keys. Without a baseline, that is the service that the query names. Consul has no
+/// request that it denies for a node.
+pub(super) fn permissions_to_confirm(query: &ConsulQuery, baseline: &Baseline, data: &Data) -> Vec<Permission> {
+    let mut permissions = baseline.permissions_for_lost_entries(data).unwrap_or_else(|| named_service(query));
     permissions.retain(|permission| !matches!(permission, Permission::Node(_)));
     if matches!(data, Data::Kv(_)) {
         permissions.truncate(1);
@@ -31,11 +32,23 @@ pub(super) fn permissions_to_confirm(baseline: &Baseline, data: &Data) -> Vec<Pe
     permissions
 }
 
+/// Returns the permission for the service that a query names, if any.
+pub(super) fn named_service(query: &ConsulQuery) -> Vec<Permission> {
+    match query {
+        ConsulQuery::Service(query) => vec![Permission::Service(query.name.clone())],
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the outcome that overrides a successful permission check, if the servers give a reason to distrust it.
-pub(super) async fn detect(client: &Client, check: &PermissionCheck) -> Option<AclCheckOutcome> {
-    let scope = plan::catalog(&check.query).scope();
+pub(super) async fn detect(
+    client: &Client,
+    query: &ConsulQuery,
+    unconfirmed: &[Permission],
+) -> Option<AclCheckOutcome> {
+    let scope = plan::catalog(query).scope();
     let mut are_all_granted = true;
-    for permission in &check.unconfirmed {
+    for permission in unconfirmed {
         let response = read(client, authorized_request(client, permission, &scope)).await;
         match response.as_ref().and_then(|(status, body)| is_granted(*status, body)) {
             Some(true) => {}
@@ -49,8 +62,8 @@ pub(super) async fn detect(client: &Client, check: &PermissionCheck) -> Option<A
             break;
         }
     }
-    // Any remaining instance has a visible node.
-    if check.unconfirmed.is_empty() || !check.query.lists_instances() || !check.data.is_empty() {
+    // The remaining instances of a regexp prove no visible node, because their responses may predate the revocation.
+    if unconfirmed.is_empty() || !query.lists_instances() {
         return None;
     }
     let [catalog, _, nodes] = plan::sentinels(&scope);
@@ -61,7 +74,7 @@ pub(super) async fn detect(client: &Client, check: &PermissionCheck) -> Option<A
         return None;
     }
     // The catalog does not depend on node permissions, so a readable service that it omits has no hidden instance.
-    let are_deregistered = are_all_granted && omits_all(client, &catalog, &check.unconfirmed).await;
+    let are_deregistered = are_all_granted && omits_all(client, &catalog, unconfirmed).await;
     (!are_deregistered).then_some(AclCheckOutcome::NoVisibleNode)
 }
 

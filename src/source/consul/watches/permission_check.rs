@@ -53,11 +53,11 @@ struct WithheldResponse {
 impl WithheldResponse {
     /// Returns the permissions that a check at this time must confirm with a server, and records them as sent. That is
     /// pointless for a check that cannot accept the response.
-    fn take_unconfirmed(&mut self, baseline: &Baseline, now: Duration) -> Vec<Permission> {
+    fn take_unconfirmed(&mut self, query: &ConsulQuery, baseline: &Baseline, now: Duration) -> Vec<Permission> {
         if self.is_stale || self.contradicted.as_ref().is_some_and(|(until, _)| now < *until) {
             return Vec::new();
         }
-        let mut permissions = revocation::permissions_to_confirm(baseline, &self.data);
+        let mut permissions = revocation::permissions_to_confirm(query, baseline, &self.data);
         permissions.retain(|permission| !self.sent_to_server.contains(permission));
         self.sent_to_server.extend(permissions.iter().cloned());
         permissions
@@ -159,7 +159,7 @@ impl Watches {
                 > self.queries.states.get(&query).map(|query_state| query_state.current_at);
             let Some(withheld) = self.queries.withheld.0.get_mut(&query) else { return };
             let (ticket, data) = (self.next_ticket, Arc::clone(&withheld.data));
-            let unconfirmed = withheld.take_unconfirmed(&baseline, now);
+            let unconfirmed = withheld.take_unconfirmed(&query, &baseline, now);
             self.next_ticket += 1;
             withheld.stage = Stage::Checking { ticket, data: Arc::clone(&data), since: now };
             self.outputs.push_back(Output::CheckPermissions {
