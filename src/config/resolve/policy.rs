@@ -133,7 +133,7 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Diagnosti
 pub(crate) fn warn_unbuffered_guard(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
     let is_buffered = spec.buffer.is_some_and(|buffer| !buffer.min.is_zero());
     if let Some(percent) = &task.max_change_percent
-        && spec.guards.min_instances.is_none()
+        && spec.guards.min_instances.unwrap_or(0) == 0
         && !is_buffered
         && spec.condition.queries().iter().any(Query::lists_instances)
     {

@@ -194,6 +194,7 @@ fn a_percentage_guard_needs_a_buffer_period_or_a_minimum() {
         ("", web.to_owned(), false),
         (off, format!("{web} buffer_period {{ min = \"5s\" }}"), false),
         (off, format!("{web} min_instances = 2"), false),
+        (off, format!("{web} min_instances = 0"), true),
         (off, scheduled.to_owned(), false),
     ] {
         let settings = with(&format!("{global}\n{}", task(&format!("max_change_percent = 50 {own}"))), &[]);
