@@ -514,8 +514,9 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             let mut reason = behind.reason.clone();
             if reason.kind == ObstacleKind::Guard && reason.command().is_some() {
                 // The last words are what an operator pastes, and the guard's own command can empty the pool.
-                let text = format!("{}. To see what it would remove, run: quorate task inspect {task}", reason.text);
-                reason = reason.kind.self_clearing(text);
+                let inspect = format!("quorate task inspect {task}");
+                let text = reason.text.trim_end_matches(&format!(" with `{inspect}`"));
+                reason = reason.kind.self_clearing(format!("{text}. To see what it would remove, run: {inspect}"));
             }
             let text =
                 format!("task {task} has been out of sync since {}: {reason}{resume_note}", format_time(behind.since));
