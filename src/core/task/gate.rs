@@ -39,7 +39,7 @@ pub(super) fn update(
 ) -> bool {
     let keeping = keep::decide(&task_states[id], sources, holds);
     if keeping.is_some() || task_states[id].keeping.is_some() {
-        task_states.update(id, |task_state| keep::store(task_state, keeping, at));
+        task_states.update(id, |task_state| keep::store(task_state, keeping, sources, at));
     }
     let find_and_store = |task_states: &mut TaskStates, scheduler: &Scheduler| {
         let gate = Gate { task_states, sources, holds, scheduler };

@@ -84,15 +84,24 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
             "{removed_count} of {total} previously applied instances are missing and max_change_percent is {percent}"
         )
     };
+    let applied = applied_names(task_state, sources);
+    let consequence = consequence(task_state, expected.difference(&applied).count());
     let text =
-        format!("{text}. {}. {}", consequence(task_state, &expected, sources), override_warning(task_state, sources));
+        format!("{text}. {consequence}. {}", override_warning(task_state, applied.difference(&expected).count()));
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
 }
 
 /// Returns how many previously applied instances a run with the current inputs removes.
 pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> usize {
-    let baseline = task_state.history.saved().last_success.baseline();
-    baseline.map_or(0, |it| it.difference(&sources.instances(&task_state.definition.spec)).count())
+    applied_names(task_state, sources).difference(&sources.instances(&task_state.definition.spec)).count()
+}
+
+/// Returns the hashed names of the instances in the last success. With kept instances, that is not the baseline.
+fn applied_names(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+    if sources.order.count_with_kept(task_state.name()).is_some() {
+        return sources.order.last_applied(task_state.name()).flat_map(|(_, it)| it).map(hashed_name).collect();
+    }
+    task_state.history.saved().last_success.baseline().cloned().unwrap_or_default()
 }
 
 /// Describes what a run that overrides a guard does to the device.
@@ -104,8 +113,8 @@ pub(super) fn override_effect(removed_count: usize) -> String {
     }
 }
 
-/// Explains what happens to the device while the guard trips. `listed` has the hashed names of the sources' instances.
-fn consequence(task_state: &TaskState, listed: &BTreeSet<u64>, sources: &Sources) -> String {
+/// Explains what happens to the device while the guard trips.
+fn consequence(task_state: &TaskState, new_count: usize) -> String {
     let why_blocked = match &task_state.keeping {
         Some(Keeping::Active(_)) => {
             return "The task keeps the missing instances and adds new ones, until enough instances are back"
@@ -114,11 +123,7 @@ fn consequence(task_state: &TaskState, listed: &BTreeSet<u64>, sources: &Sources
         Some(Keeping::Blocked(reason)) => format!("`guard_mode = \"keep\"` does not apply, because {reason}. "),
         None => String::new(),
     };
-    let mut applied = task_state.history.saved().last_success.baseline().cloned().unwrap_or_default();
-    if sources.order.may_have_kept(task_state.name()) {
-        applied.extend(sources.order.last_applied(task_state.name()).flat_map(|(_, it)| it).map(hashed_name));
-    }
-    let waiting = match listed.difference(&applied).count() {
+    let waiting = match new_count {
         0 => String::new(),
         1 => "1 new instance is waiting. ".to_owned(),
         count => format!("{count} new instances are waiting. "),
@@ -127,8 +132,8 @@ fn consequence(task_state: &TaskState, listed: &BTreeSet<u64>, sources: &Sources
 }
 
 /// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
-fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
-    let effect = override_effect(removed_count(task_state, sources));
+fn override_warning(task_state: &TaskState, missing_count: usize) -> String {
+    let effect = override_effect(missing_count);
     let precaution = if task_state.definition.spec.module().is_some() {
         format!("review the plan first with `quorate task inspect {}`", task_state.name())
     } else {

@@ -91,12 +91,21 @@ pub(super) fn hashes(spec: &TaskSpec, inputs: &Inputs) -> KeepHashes {
     KeepHashes { all: digest(&inputs.data_hash(spec)), kv_and_catalog: digest(&kv_and_catalog.data_hash(spec)) }
 }
 
-/// Stores the result of [`decide`]. Once runs stop passing the guard, the withheld removals need a trigger again.
-pub(super) fn store(task_state: &mut TaskState, keeping: Option<Keeping>, at: Moment) {
-    let has_ended = task_state.kept_inputs().is_some() && !matches!(keeping, Some(Keeping::Active(_)));
+/// Stores the result of [`decide`], and triggers the task if its inputs changed without a change to its chosen instances.
+pub(super) fn store(task_state: &mut TaskState, keeping: Option<Keeping>, sources: &Sources, at: Moment) {
+    let previous = task_state.kept_inputs();
+    let needs_run = match &keeping {
+        // An instance that waits for an earlier task already displaces its duplicate.
+        Some(Keeping::Active(inputs)) => {
+            !inputs.are_applied
+                && !sources.order.deferred(task_state.name()).is_empty()
+                && previous.is_none_or(|it| it.instances != inputs.instances)
+        }
+        // Once runs stop passing the guard, the withheld removals are due again.
+        _ => previous.is_some() && task_state.history.saved().sync.differs_since.is_some(),
+    };
     task_state.keeping = keeping;
-    if has_ended
-        && task_state.history.saved().sync.differs_since.is_some()
+    if needs_run
         && task_state.pending.is_none()
         && task_state.definition.may_run()
         && !task_state.is_requested()

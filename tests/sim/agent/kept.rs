@@ -184,7 +184,7 @@ impl World {
         if start.task != FIREWALL && !self.kept.baseline.is_empty() {
             let is_pool = start.task == BALANCER;
             let has_duplicate = |server: &Server| given.iter().any(|it| are_duplicates(it, server));
-            // In a chain, a displaced instance does not return after the earlier task has dropped it.
+            // In a chain, a displaced instance leaves before its duplicate arrives, and returns after that has left.
             let may_go = |it: &Server| has_duplicate(it) || is_pool && self.kept.displaced.contains(it);
             if let Some(lost) = self.kept.baseline.difference(&given).find(|it| covers(&start.task, it) && !may_go(it))
             {
@@ -245,9 +245,9 @@ impl World {
             let (device, live) = (self.kept_device(task), self.live_servers(task));
             let is_kept = |it: &&Server| covers(task, it) && !live.iter().any(|other| are_duplicates(it, other));
             let expected: BTreeSet<Server> = self.kept.baseline.iter().filter(is_kept).chain(&live).copied().collect();
-            let may_lack = |it: &Server| task == BALANCER && self.kept.displaced.contains(it) && !live.contains(it);
-            let may_have_others = task == BALANCER && self.kept.had_outage;
-            if !expected.difference(&device).all(may_lack) || !may_have_others && !device.is_subset(&expected) {
+            let has_new_baseline = task == BALANCER && self.kept.had_outage;
+            let may_lack = |it: &Server| has_new_baseline && self.kept.displaced.contains(it) && !live.contains(it);
+            if !expected.difference(&device).all(may_lack) || !has_new_baseline && !device.is_subset(&expected) {
                 return Err(("live instances", format!("{task} has {device:?} instead of {expected:?}")));
             }
             if !self.is_guarded(task) {

@@ -2,7 +2,8 @@
 //!
 //! The task receives the instances that its source lists, with three exceptions:
 //!
-//! 1. It retains a removed instance while a later task may still have it, until `remove_within` expires.
+//! 1. It retains a removed instance while a later task may still have it or wants to keep it (`kept.rs`), until
+//!    `remove_within` expires.
 //! 2. It receives a new instance only once the earlier tasks are guaranteed to have it.
 //! 3. While new instances are pending, it retains removed ones if it would otherwise have too few.
 
@@ -134,6 +135,9 @@ struct RelatedTask<'a> {
 /// The removed instances that a task retains, by key.
 type RetainedInstances<'a> = BTreeMap<String, ListedInstance<'a>>;
 
+/// The displaced instances that later tasks would keep again, by task and ID.
+type ReturningInstances<'a> = BTreeMap<(&'a TaskName, InstanceId), ListedInstance<'a>>;
+
 impl<'a> Chooser<'a> {
     /// Chooses the instances for one task. Returns `None` if a response is missing.
     pub(super) fn choose(&self, node: &'a DependencyNode) -> Option<ChosenInstances> {
@@ -144,9 +148,11 @@ impl<'a> Chooser<'a> {
             unreachable_upstream: self.unreachable_upstream(node),
             ..ChosenInstances::default()
         };
-        let departing = removed_instances(node, &discovered);
+        let returning = self.returning_for_downstream(node);
+        let mut departing = removed_instances(node, &discovered);
+        departing.extend(returning.values().filter(|it| !node.possibly_applied.contains(&it.id)));
         choice.pending_removals = self.first_seen_times(&departing, previous.map(|it| &it.pending_removals));
-        let mut retained = self.retained_for_downstream(node, &departing, &mut choice);
+        let mut retained = self.retained_for_downstream(node, &departing, &returning, &mut choice);
 
         let withheld = self.withheld_instances(node, &discovered, &retained, &mut choice);
         choice.pending_additions = self.first_seen_times(&withheld, previous.map(|it| &it.pending_additions));
@@ -251,11 +257,28 @@ impl<'a> Chooser<'a> {
         entries.iter().map(|it| (it.id, first_seen(it.id))).collect_map()
     }
 
+    /// Returns the displaced instances that this task must add again, so that a later task can keep them. With a
+    /// `remove_within`, no removed instance returns.
+    fn returning_for_downstream(&self, node: &DependencyNode) -> ReturningInstances<'a> {
+        let mut returning = ReturningInstances::new();
+        for (name, later) in node.position.downstream.iter().filter_map(|name| self.nodes.get_key_value(name)) {
+            let is_needed = |it: &ListedInstance<'_>| {
+                node.position.queries.contains(it.query)
+                    && self.removal_limit(node, name, it.instance).is_none()
+                    && node.may_receive(it, self.nodes)
+            };
+            let instances = later.returning_instances(self.source_instances).into_iter().filter(is_needed);
+            returning.extend(instances.map(|it| ((name, it.id), it)));
+        }
+        returning
+    }
+
     /// Returns the departing instances that a later task must remove first.
     fn retained_for_downstream(
         &self,
         node: &'a DependencyNode,
         departing: &[ListedInstance<'a>],
+        returning: &ReturningInstances<'a>,
         choice: &mut ChosenInstances,
     ) -> RetainedInstances<'a> {
         let mut retained = RetainedInstances::new();
@@ -264,7 +287,11 @@ impl<'a> Chooser<'a> {
         }
         for downstream in self.related_tasks(node, &node.position.downstream, Rule::RemovalsBackward) {
             let irremovable = self.irremovable_instances(downstream.node);
-            for entry in departing.iter().filter(|it| downstream.node.may_have(it) && !irremovable.contains(&it.id)) {
+            let is_needed = |it: &&ListedInstance<'_>| {
+                downstream.node.may_have(it) && !irremovable.contains(&it.id)
+                    || returning.contains_key(&(downstream.name, it.id))
+            };
+            for entry in departing.iter().filter(is_needed) {
                 // The condition may have changed. An instance that it deliberately excludes is no longer watched.
                 let is_watched =
                     |it: &ListedInstance<'_>| it.query == entry.query || !downstream.other_instances.contains(&it.id);

@@ -11,7 +11,7 @@ use quorate_cluster::collections::{Collect as _, Sort as _};
 use super::choice::sort;
 use super::{DependencyNode, RolloutOrder};
 use crate::definition::{Data, Instance, Query, hashed_name};
-use crate::ids::RunId;
+use crate::ids::{RunId, TaskName};
 use crate::rollout::instances::{IdSet, Instances};
 use crate::rollout::progress::{InstancesByQuery, KeepHashes, ListedInstance, Provenance, entries, ids};
 
@@ -20,6 +20,12 @@ use crate::rollout::progress::{InstancesByQuery, KeepHashes, ListedInstance, Pro
 pub(crate) struct KeptInstances {
     pub(super) by_query: InstancesByQuery,
     pub(super) instance_ids: IdSet,
+}
+
+impl PartialEq for KeptInstances {
+    fn eq(&self, other: &Self) -> bool {
+        self.instance_ids == other.instance_ids
+    }
 }
 
 impl KeptInstances {
@@ -65,6 +71,64 @@ fn unique_values(instance: &Instance) -> [UniqueValue<'_>; 2] {
     [UniqueValue::Id(&instance.id), UniqueValue::Endpoint(&instance.address, instance.port)]
 }
 
+impl DependencyNode {
+    /// Returns the instances of the baseline that are not among `present`, as last applied. Those that would be a new
+    /// duplicate of one of `rivals` are displaced, and left out.
+    fn missing_instances<'a: 'b, 'b>(
+        &'a self,
+        present: &BTreeSet<u64>,
+        mut rivals: Owners<'b>,
+    ) -> Vec<ListedInstance<'a>> {
+        let Some(applied) = self.progress.last_applied() else { return Vec::new() };
+        let baseline = self.progress.baseline.as_ref().unwrap_or(applied);
+        let latest = entries(applied).map(|it| ((it.query, hashed_name(it.instance)), it)).collect_map();
+        let mut missing = Vec::new();
+        for entry in entries(baseline) {
+            let name = hashed_name(entry.instance);
+            if !present.contains(&name) {
+                missing.push(*latest.get(&(entry.query, name)).unwrap_or(&entry));
+            }
+        }
+        // Of two duplicates, the one on the device stays.
+        missing.stable_sort_by_key(|it| !self.possibly_applied.contains(&it.id));
+        let in_baseline = Owners::of(entries(baseline));
+        missing.retain(|entry| {
+            let name = hashed_name(entry.instance);
+            let is_new_duplicate = |value| rivals.has_other_than(name, value) && !in_baseline.is_shared(value);
+            let is_displaced = unique_values(entry.instance).into_iter().any(is_new_duplicate);
+            if !is_displaced {
+                rivals.add(entry.instance);
+            }
+            !is_displaced
+        });
+        missing
+    }
+
+    /// Returns the displaced instances that the task would keep again, because their duplicates have left its sources
+    /// and its device.
+    pub(super) fn returning_instances(&self, source_instances: &BTreeMap<Query, Instances>) -> Vec<ListedInstance<'_>> {
+        let has_kept = self.position.keeps_instances && self.progress.baseline.is_some();
+        let Some(discovered) = has_kept.then(|| self.listed_instances(source_instances)).flatten() else {
+            return Vec::new();
+        };
+        let present = entries(&discovered).map(|it| hashed_name(it.instance)).collect_set();
+        let rivals = Owners::of(entries(&discovered).chain(self.progress.possibly_applied()));
+        let mut missing = self.missing_instances(&present, rivals);
+        missing.retain(|it| !self.possibly_applied.contains(&it.id));
+        missing
+    }
+
+    /// Whether the task may receive an instance that its sources do not list: it has it, or the earlier tasks do.
+    pub(super) fn may_receive(&self, entry: &ListedInstance<'_>, nodes: &BTreeMap<TaskName, Self>) -> bool {
+        let lacks = |earlier: &Self| {
+            !earlier.definitely_applied.contains(&entry.id)
+                && earlier.position.queries.iter().any(|query| query.may_list(&entry.instance.name))
+        };
+        self.possibly_applied.contains(&entry.id)
+            || !self.position.upstream.iter().filter_map(|name| nodes.get(name)).any(lacks)
+    }
+}
+
 impl RolloutOrder {
     /// Returns a task's chosen and kept instances, or `None` if the instances of its baseline are unknown.
     pub(crate) fn kept_instances(&self, task: &str) -> Option<KeptInstances> {
@@ -73,29 +137,24 @@ impl RolloutOrder {
         // The kept instances take the place of the placeholders, which may have been added under the guard.
         let chosen = || entries(&choice.by_query).filter(|it| !choice.placeholders.contains(&it.id));
         let applied = node.progress.last_applied()?;
-        let baseline = node.progress.baseline.as_ref().unwrap_or(applied);
         // An instance that moved is not missing. An earlier task may be waiting for its old address to go.
         let discovered = node.listed_instances(&self.source_instances)?;
-        let present = entries(&discovered).chain(chosen()).map(|it| hashed_name(it.instance)).collect_set();
-        let latest = entries(applied).map(|it| ((it.query, hashed_name(it.instance)), it)).collect_map();
-        let mut missing = Vec::new();
-        for entry in entries(baseline) {
-            let name = hashed_name(entry.instance);
-            if !present.contains(&name) {
-                missing.push((name, *latest.get(&(entry.query, name)).unwrap_or(&entry)));
-            }
+        let listed = || entries(&discovered).chain(chosen());
+        let present = listed().map(|it| hashed_name(it.instance)).collect_set();
+        let missing = |rivals| {
+            let mut missing = node.missing_instances(&present, rivals);
+            missing.retain(|it| node.may_receive(it, &self.nodes));
+            missing
+        };
+        // An earlier task may be unable to add a new instance while it retains the duplicate, so that leaves first. The
+        // last instances still stay until their replacements arrive.
+        let mut remaining = missing(Owners::of(listed()));
+        if remaining.is_empty() && chosen().next().is_none() {
+            remaining = missing(Owners::default());
         }
-        // Of two duplicates, the one on the device stays.
-        missing.stable_sort_by_key(|(_, it)| !node.possibly_applied.contains(&it.id));
-
-        let (in_baseline, mut in_use) = (Owners::of(entries(baseline)), Owners::of(chosen()));
         let mut kept = BTreeMap::<&Query, Vec<&Instance>>::new();
-        for (name, entry) in missing {
-            let is_new_duplicate = |value| in_use.has_other_than(name, value) && !in_baseline.is_shared(value);
-            if !unique_values(entry.instance).into_iter().any(is_new_duplicate) && self.order_allows(node, entry) {
-                in_use.add(entry.instance);
-                kept.entry(entry.query).or_default().push(entry.instance);
-            }
+        for entry in remaining {
+            kept.entry(entry.query).or_default().push(entry.instance);
         }
         let combine = |(query, _): &(Query, Instances)| {
             let listed = chosen().filter(|it| it.query == query).map(|it| it.instance);
@@ -109,17 +168,6 @@ impl RolloutOrder {
         };
         let by_query: InstancesByQuery = choice.by_query.iter().map(combine).collect();
         Some(KeptInstances { instance_ids: ids(&by_query), by_query })
-    }
-
-    /// Whether a task may receive a missing instance. One that was displaced does not return after an earlier task has
-    /// dropped it.
-    fn order_allows(&self, node: &DependencyNode, entry: ListedInstance<'_>) -> bool {
-        let lacks = |earlier: &DependencyNode| {
-            !earlier.definitely_applied.contains(&entry.id)
-                && earlier.position.queries.iter().any(|query| query.may_list(&entry.instance.name))
-        };
-        node.possibly_applied.contains(&entry.id)
-            || !node.position.upstream.iter().filter_map(|name| self.nodes.get(name)).any(lacks)
     }
 
     /// Whether a task's device may have kept instances, so that only a run without them puts the task in sync.

@@ -258,6 +258,43 @@ fn an_earlier_task_has_what_a_later_one_keeps_until_remove_within() {
 }
 
 #[test]
+fn a_displaced_instance_returns_through_its_chain() {
+    let mut tasks = linked(&["fw", "nat", "lb"]);
+    tasks[2] = keeping(tasks[2].clone());
+    let mut world = applied(tasks);
+    world.register("d:1");
+    assert_eq!(world.apply_all().iter().rfind(|run| run.starts_with("lb")).unwrap(), "lb b:2 c:3 d:1");
+    world.register("");
+    let mut restored = world.apply_all();
+    restored.retain(|run| run.ends_with(BASELINE));
+    restored.dedup();
+    assert_eq!(restored[..3], ["fw", "nat", "lb"].map(|task| format!("{task} {BASELINE}")));
+    assert_eq!(world.reason("lb"), Some("guard"));
+}
+
+#[test]
+fn a_kept_instance_makes_way_for_a_duplicate_that_an_earlier_task_rejects() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[1] = keeping(tasks[1].clone());
+    let mut world = applied(tasks);
+    world.register("d:1");
+    assert_eq!(world.end("lb", Outcome::Success), "lb b:2 c:3");
+    assert!(world.guard().contains("removes 2 missing instances"), "{}", world.guard());
+    let runs = world.apply_all();
+    assert!(runs.contains(&"fw b:2 c:3 d:1".to_owned()) && runs.last().unwrap() == "lb b:2 c:3 d:1", "{runs:?}");
+}
+
+#[test]
+fn the_last_kept_instances_stay_until_their_duplicates_arrive() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[1] = keeping(tasks[1].clone());
+    let mut world = applied(tasks);
+    world.register("d:1 e:2 f:3");
+    let first = world.apply_all().into_iter().find(|run| run.starts_with("lb"));
+    assert_eq!(first.unwrap(), "lb d:1 e:2 f:3");
+}
+
+#[test]
 fn a_crash_loop_does_not_grow_the_pool_of_a_task_in_a_chain() {
     for guarded in ["fw", "lb"] {
         let mut tasks = linked(&["fw", "lb"]);
