@@ -133,7 +133,10 @@ fn consequence(task_state: &TaskState, new_count: usize) -> String {
 
 /// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
 fn override_warning(task_state: &TaskState, missing_count: usize) -> String {
-    let effect = override_effect(missing_count);
+    let effect = match missing_count {
+        0 if min_instances(&task_state.definition.spec) == 0 => "accepts the current instances".to_owned(),
+        count => override_effect(count),
+    };
     let precaution = if task_state.definition.spec.module().is_some() {
         format!("review the plan first with `quorate task inspect {}`", task_state.name())
     } else {

@@ -141,16 +141,13 @@ impl RolloutOrder {
         let discovered = node.listed_instances(&self.source_instances)?;
         let listed = || entries(&discovered).chain(chosen());
         let present = listed().map(|it| hashed_name(it.instance)).collect_set();
-        let missing = |rivals| {
-            let mut missing = node.missing_instances(&present, rivals);
-            missing.retain(|it| node.may_receive(it, &self.nodes));
-            missing
-        };
-        // An earlier task may be unable to add a new instance while it retains the duplicate, so that leaves first. The
-        // last instances still stay until their replacements arrive.
-        let mut remaining = missing(Owners::of(listed()));
-        if remaining.is_empty() && chosen().next().is_none() {
-            remaining = missing(Owners::default());
+        // An earlier task may be unable to add a new instance while it retains the duplicate, so that leaves first.
+        let mut remaining = node.missing_instances(&present, Owners::of(listed()));
+        remaining.retain(|it| node.may_receive(it, &self.nodes));
+        // The order must not empty the device, so its last instances stay until it may receive others.
+        let baseline = node.progress.baseline.as_ref().unwrap_or(applied);
+        if remaining.is_empty() && chosen().next().is_none() && entries(baseline).next().is_some() {
+            remaining = entries(applied).filter(|it| !present.contains(&hashed_name(it.instance))).collect();
         }
         let mut kept = BTreeMap::<&Query, Vec<&Instance>>::new();
         for entry in remaining {

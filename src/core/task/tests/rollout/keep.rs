@@ -285,13 +285,18 @@ fn a_kept_instance_makes_way_for_a_duplicate_that_an_earlier_task_rejects() {
 }
 
 #[test]
-fn the_last_kept_instances_stay_until_their_duplicates_arrive() {
+fn a_chain_never_empties_a_task_whose_kept_instances_are_all_displaced() {
     let mut tasks = linked(&["fw", "lb"]);
     tasks[1] = keeping(tasks[1].clone());
     let mut world = applied(tasks);
     world.register("d:1 e:2 f:3");
     let first = world.apply_all().into_iter().find(|run| run.starts_with("lb"));
     assert_eq!(first.unwrap(), "lb d:1 e:2 f:3");
+    assert!(world.guard().contains("accepts the current instances"), "{}", world.guard());
+    world.register("");
+    assert!(!world.apply_all().contains(&"lb".to_owned()));
+    world.register("g:7");
+    assert_eq!(world.apply_all().last().unwrap(), &format!("lb {BASELINE} g:7"));
 }
 
 #[test]
