@@ -118,12 +118,14 @@ async fn a_service_that_was_revoked_before_its_first_response_is_not_taken_for_e
     let ((server, settings), web, unknown) = (server_and_client(&[]), service("web"), service("unknown"));
     grant(&server, &[SERVICES, NODES], &["service \"web\""]);
     let mut watcher = TestWatcher::start(&settings, &[web.clone(), unknown.clone()]).await;
-    until_hidden(&mut watcher, &web, "is missing service:read for \"web\"").await;
+    // A newer Consul reports the filtering itself, and the message then names no service.
+    until_hidden(&mut watcher, &web, "service:read for").await;
     watcher.until_instances(&unknown, &[]).await;
     assert!(watcher.told.iter().all(|(query, _)| *query == unknown), "{:?}", watcher.told);
 
     let client = Client::new(&settings).await.unwrap();
-    assert_eq!(explain_empty_result(&client, &web).await.unwrap(), "its token is missing service:read for \"web\"");
+    let reason = explain_empty_result(&client, &web).await.unwrap();
+    assert!(reason.starts_with("its token is missing") && reason.contains("service:read for"), "{reason}");
     assert_eq!(explain_empty_result(&client, &unknown).await, None);
 }
 
