@@ -149,7 +149,13 @@ impl World {
                 Request::SetEnabled { caller, task: name.into(), enabled: true, run: RunMode::Now }
             }
             ["task", "rollback", SITE] => return self.submit(life, Source::Rollback(None)),
-            ["task", "deploy", SITE] => return self.submit(life, Source::Files),
+            ["task", "deploy", SITE] => {
+                // The hold after a restore asks for current files. Their deployment is rejected until they are loaded.
+                if behind.reason.kind == ObstacleKind::Held {
+                    self.reload(life.host);
+                }
+                return self.submit(life, Source::Files);
+            }
             ["task", "deploy", name] => return self.deploy_from(life, name.into(), Source::Files),
             ["task", "rollback", name] => return self.deploy_from(life, name.into(), Source::Rollback(None)),
             ["task", "delete", name] => Request::Delete { caller, task: name.into() },
