@@ -119,13 +119,16 @@ async fn a_service_that_was_revoked_before_its_first_response_is_not_taken_for_e
     grant(&server, &[SERVICES, NODES], &["service \"web\""]);
     let mut watcher = TestWatcher::start(&settings, &[web.clone(), unknown.clone()]).await;
     // A newer Consul reports the filtering itself, and the message then names no service.
-    until_hidden(&mut watcher, &web, "service:read for").await;
+    let missing = match std::env::var_os("CONSUL_AS_NEWER") {
+        Some(_) => "is missing node:read or service:read for all instances that exist",
+        None => "is missing service:read for \"web\"",
+    };
+    until_hidden(&mut watcher, &web, missing).await;
     watcher.until_instances(&unknown, &[]).await;
     assert!(watcher.told.iter().all(|(query, _)| *query == unknown), "{:?}", watcher.told);
 
     let client = Client::new(&settings).await.unwrap();
-    let reason = explain_empty_result(&client, &web).await.unwrap();
-    assert!(reason.starts_with("its token is missing") && reason.contains("service:read for"), "{reason}");
+    assert_eq!(explain_empty_result(&client, &web).await.unwrap(), format!("its token {missing}"));
     assert_eq!(explain_empty_result(&client, &unknown).await, None);
 }
 
