@@ -93,6 +93,8 @@ pub enum Rule {
     AdditionsForward,
     /// A task keeps a removed instance while a downstream task may still have it.
     RemovalsBackward,
+    /// A guard counts an instance as missing even while a chain retains it until its replacement arrives.
+    PlaceholdersAreMissing,
     /// A new leader reads what the tasks of a chain have applied and attempted.
     ProgressOutlivesLeader,
     /// A previous leader's run holds its targets until it is guaranteed to have exited.

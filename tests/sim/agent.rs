@@ -24,7 +24,7 @@
 //! - `eligibility` has faults that block only some tasks, and `ties` those that block none.
 //! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages. In `kept`, their
-//!   guards trip with `guard_mode = "keep"`.
+//!   guards trip with `guard_mode = "keep"`, and in `blocked` a chain's guard blocks.
 //!
 //! Encryption, run logs and tokens are not simulated.
 
@@ -32,6 +32,7 @@ mod advice;
 mod apply_faults;
 mod backends;
 mod blips;
+mod blocked;
 mod checks;
 mod clients;
 mod deployments;
@@ -225,6 +226,7 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
         (Scenario::DEVICES_DELEGATED, Some(Rule::ProgressOutlivesLeader), "changes"),
         (Scenario::KEPT, Some(Rule::RemovalsBackward), "order"),
         (Scenario::KEPT, Some(Rule::ProgressOutlivesLeader), "order"),
+        (Scenario::BLOCKED, Some(Rule::PlaceholdersAreMissing), "guard bypass"),
         (site, Some(Rule::TargetOutlivesLeader), "interval"),
         (Scenario::DEVICES_DELEGATED, Some(Rule::TargetOutlivesLeader), "target"),
         (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, None, "window"),

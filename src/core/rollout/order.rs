@@ -368,6 +368,15 @@ impl RolloutOrder {
         self.nodes.get(task).and_then(|node| node.choice.as_ref()).map_or(&[], |choice| &choice.deferred)
     }
 
+    /// Returns the removed instances that a task retains only until their replacements arrive.
+    pub(crate) fn placeholders(&self, task: &str) -> impl Iterator<Item = &Instance> {
+        let node = self.nodes.get(task).filter(|_| self.rules.is_enabled(Rule::PlaceholdersAreMissing));
+        node.and_then(|node| node.choice.as_ref()).into_iter().flat_map(|choice| {
+            let entries = progress::entries(&choice.by_query);
+            entries.filter(|entry| choice.placeholders.contains(&entry.id)).map(|entry| entry.instance)
+        })
+    }
+
     /// Returns the time of the oldest change that was deferred in a task's last successful run, or zero if unknown.
     pub fn deferred_since(&self, task: &str) -> Option<Duration> {
         self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |times| times.deferred_since)

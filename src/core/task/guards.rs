@@ -18,7 +18,7 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
     match task_state.accepted_loss() {
         AcceptedLoss::Nothing => violation(task_state, sources),
         AcceptedLoss::Instances(accepted_instances)
-            if exceeds_accepted_loss(&task_state.definition.spec, accepted_instances, sources) =>
+            if exceeds_accepted_loss(task_state, accepted_instances, sources) =>
         {
             violation(task_state, sources)
         }
@@ -42,18 +42,7 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         return None;
     }
     let success = &task_state.history.saved().last_success;
-    let instances = sources.instances(spec);
-    let deferred = sources.order.deferred(task_state.name());
-    // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.
-    let mut expected = instances.clone();
-    if !deferred.is_empty() {
-        let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
-        if spec.run.keeps_instances {
-            // Instances that the chain retains must not release the guard, or the next run would move the baseline.
-            expected.clear();
-        }
-        expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
-    }
+    let expected = expected_instances(task_state, sources);
     let min = min_instances(spec);
     // A guard override propagates to the upstream task, whose success triggers this one again.
     let was_accepted =
@@ -67,14 +56,13 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         let (live, stale_count) = (instances_are(live_count), it.len() - live_count);
         Some(format!("only {live} available and min_instances is {min}, not counting {stale_count} from stale sources"))
     };
-    let text = if let Some(text) =
-        shortage(&instances).or_else(|| spec.run.keeps_instances.then(|| shortage(&expected))?)
-    {
-        if shortage(&expected).is_none() {
-            let pending_changes: Vec<String> = deferred.iter().map(ToString::to_string).collect();
-            return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
-        }
+    let text = if let Some(text) = shortage(&expected) {
         text
+    } else if let Some(text) = shortage(&sources.instances(spec)) {
+        // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.
+        let pending_changes: Vec<String> =
+            sources.order.deferred(task_state.name()).iter().map(ToString::to_string).collect();
+        return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
     } else {
         let percent = spec.guards.max_change_percent?;
         let baseline = success.baseline()?;
@@ -91,9 +79,36 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
 }
 
-/// Returns how many previously applied instances a run with the current inputs removes.
+/// Returns the hashed names of the instances that count as present when a guard decides whether it needs an operator.
+///
+/// These are the instances that the sources list, even if they still wait for an earlier task. A blocking guard also
+/// counts those that are retained for a later task, or a firewall could never admit replacements. Placeholders never
+/// count: a run with them would move the baseline, and so split one loss into several that pass the guard.
+pub(super) fn expected_instances(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+    let spec = &task_state.definition.spec;
+    if sources.order.deferred(&spec.name).is_empty() {
+        return sources.instances(spec);
+    }
+    let mut expected =
+        if spec.run.keeps_instances { BTreeSet::new() } else { without_placeholders(task_state, sources) };
+    let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
+    expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
+    expected
+}
+
+/// Returns how many previously applied instances an override removes. That includes the placeholders, which leave as soon as
+/// their replacements arrive.
 pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> usize {
-    applied_names(task_state, sources).difference(&sources.instances(&task_state.definition.spec)).count()
+    applied_names(task_state, sources).difference(&without_placeholders(task_state, sources)).count()
+}
+
+/// Returns the hashed names of the instances that a run gets, except those that stay only until their replacements arrive.
+fn without_placeholders(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+    let mut instances = sources.instances(&task_state.definition.spec);
+    for placeholder in sources.order.placeholders(task_state.name()) {
+        instances.remove(&hashed_name(placeholder));
+    }
+    instances
 }
 
 /// Returns the hashed names of the instances in the last success. With kept instances, that is not the baseline.
@@ -171,8 +186,9 @@ fn too_few_live(
 
 /// Whether the guards reject the additional loss since an operator accepted `accepted_instances` as the remaining
 /// instances.
-fn exceeds_accepted_loss(spec: &TaskSpec, accepted_instances: &BTreeSet<u64>, sources: &Sources) -> bool {
-    let current = sources.instances(spec);
+fn exceeds_accepted_loss(task_state: &TaskState, accepted_instances: &BTreeSet<u64>, sources: &Sources) -> bool {
+    let spec = &task_state.definition.spec;
+    let current = expected_instances(task_state, sources);
     current.len() < accepted_instances.len().min(min_instances(spec))
         || too_few_live(spec, accepted_instances, 0, &current, sources).is_some()
         || spec

@@ -116,7 +116,7 @@ impl World {
         Ok(())
     }
 
-    fn new_server(&mut self, site: &'static str) -> Server {
+    pub(super) fn new_server(&mut self, site: &'static str) -> Server {
         let port = u16::try_from(self.number()).unwrap();
         Server { site, id: port.into(), port }
     }

@@ -219,6 +219,7 @@ impl World {
         self.start_device_change(&start);
         self.apply_to_pool(&start, 50);
         self.start_kept_run(&start);
+        self.start_blocked_run(&start);
         self.prepare_success(life, &start);
         let duration = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
             self.rng.range(SECOND, 3 * SECOND)

@@ -244,6 +244,8 @@ impl Scenario {
     /// The tasks from `kept`, with the same faults.
     pub(super) const KEPT: Self = Self { name: "agent-pools-kept", ..Self::POOLS };
     const KEPT_DELEGATED: Self = Self { name: "agent-pools-kept-delegated", delegates: true, ..Self::POOLS };
+    /// The tasks from `blocked`. No site fails, because a new leader takes a dead site's last applied instances for listed.
+    pub(super) const BLOCKED: Self = Self { name: "agent-pools-blocked", ..Self::MIXED };
     /// A scenario with only [`MODULE`], whose faults are defined in `health`.
     pub(super) const HEALTH: Self = Self { name: "agent-health", faults: &[], ..Self::MIXED };
     const HEALTH_PAIR: Self = Self { name: "agent-health-pair", agents: 2, ..Self::HEALTH };
@@ -273,6 +275,7 @@ impl Scenario {
         Self::POOLS_DELEGATED,
         Self::KEPT,
         Self::KEPT_DELEGATED,
+        Self::BLOCKED,
         Self::UNATTENDED,
         Self::UNATTENDED_DELEGATED,
         Self::WAITS,
@@ -367,6 +370,10 @@ impl Scenario {
         self.name.starts_with(Self::KEPT.name)
     }
 
+    pub(super) fn has_blocked_chain(&self) -> bool {
+        self.name == Self::BLOCKED.name
+    }
+
     pub(super) fn has_pools(&self) -> bool {
         self.name.starts_with(Self::POOLS.name)
     }
@@ -434,6 +441,8 @@ impl Scenario {
             &["states moved"]
         } else if self.has_devices() {
             &["ordered removals", "waits done", "unlisted instances"]
+        } else if self.has_blocked_chain() {
+            &["replacements behind a guard", "guards overridden"]
         } else if self.keeps_instances() {
             &["replacements applied", "displaced instances", "guards released", "guards overridden"]
         } else if self.has_pools() {
@@ -573,6 +582,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     if scenario.has_blips() {
         return super::blips::tasks();
+    }
+    if scenario.has_blocked_chain() {
+        return super::blocked::tasks();
     }
     let has_extra = host.has_extra_task;
     if scenario.keeps_instances() {

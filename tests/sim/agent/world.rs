@@ -10,6 +10,7 @@ use quorate_proto::BlobHash;
 
 use super::backends::Backends;
 use super::blips::Blips;
+use super::blocked::Blocked;
 use super::checks::Checks;
 use super::clients::Clients;
 use super::deployments::Deployments;
@@ -94,6 +95,7 @@ pub(super) struct World {
     pub(super) sites: Sites,
     pub(super) pools: Pools,
     pub(super) kept: Kept,
+    pub(super) blocked: Blocked,
     pub(super) lab: Lab,
     pub(super) site: Site,
     pub(super) deployments: Deployments,
@@ -157,6 +159,7 @@ impl World {
             sites: Sites::default(),
             pools: Pools::default(),
             kept: Kept::default(),
+            blocked: Blocked::default(),
             lab: Lab::default(),
             site: Site::default(),
             deployments: Deployments::default(),
@@ -201,6 +204,9 @@ impl World {
         }
         if self.scenario.is_unattended() {
             return self.play_unattended();
+        }
+        if self.scenario.has_blocked_chain() {
+            return self.run_blocked();
         }
         if self.scenario.keeps_instances() {
             return self.run_kept();

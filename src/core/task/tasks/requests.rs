@@ -113,8 +113,9 @@ impl RequestHandler<'_> {
         task_state.requests.add([*self.last_ticket], requested_by);
         // A request made while no guard is tripped does not override one that trips before a later attempt.
         if guards::violation(task_state, self.sources).is_some() {
-            let remaining_instances = self.sources.instances(&task_state.definition.spec);
-            task_state.requests.guard_override = accepts_loss(digest(&remaining_instances))
+            let planned_instances = self.sources.instances(&task_state.definition.spec);
+            let remaining_instances = guards::expected_instances(task_state, self.sources);
+            task_state.requests.guard_override = accepts_loss(digest(&planned_instances))
                 .then_some((*self.last_ticket, AcceptedLoss::Instances(remaining_instances)));
         }
         task_state.skip_backoff(at);

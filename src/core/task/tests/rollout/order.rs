@@ -96,6 +96,71 @@ fn a_moved_instance_is_not_a_loss_for_max_change_percent() {
     assert!(world.obstacle("lb", ObstacleKind::Guard).command().is_some());
 }
 
+/// Creates a firewall and a guarded balancer that have applied four instances of `db` and two of `web`.
+fn guarded_chain(guards: Guards) -> World {
+    let mut tasks = linked(&["fw", "lb"]);
+    for task in &mut tasks {
+        task.condition = on_services("", &["db", "web"]).condition;
+    }
+    tasks[1].guards = guards;
+    let mut world = site(tasks, 0);
+    world.data(&service("db"), databases(4));
+    world.register("a:1 b:1");
+    world.apply_all();
+    world
+}
+
+fn databases(count: u16) -> Data {
+    let instance = |port| Instance { id: format!("db{port}"), name: "db".to_owned(), port, ..Instance::default() };
+    Data::Services((1..=count).map(instance).collect::<Vec<_>>().into())
+}
+
+#[test]
+fn an_instance_that_waits_for_the_firewall_does_not_release_a_blocking_guard() {
+    for guards in [
+        Guards { max_change_percent: Some(50), min_instances: None },
+        Guards { max_change_percent: None, min_instances: Some(4) },
+    ] {
+        let mut world = guarded_chain(guards);
+        world.tasks.obstacles().set_obstacle(&"lb".into(), ObstacleKind::RenameCheck.self_clearing("one loss"));
+        world.register("");
+        world.data(&service("db"), databases(2));
+        world.tasks.obstacles().clear_obstacle("lb", ObstacleKind::RenameCheck);
+        world.register("c:1");
+        assert_eq!(world.obstacle("lb", ObstacleKind::Guard).command(), Some("quorate task run lb"), "{guards:?}");
+        assert_eq!(world.apply_all(), ["fw db1:1 db2:2 db3:3 db4:4 a:1 b:1 c:1"], "{guards:?}");
+        assert_eq!(world.notifications, ["guard"]);
+        assert_eq!(world.tasks.view().guarded_removals("lb"), Some(4));
+
+        world.request("lb").unwrap();
+        assert_eq!(world.apply_all()[0], "lb db1:1 db2:2 c:1");
+    }
+}
+
+#[test]
+fn an_override_does_not_cover_a_later_loss_that_placeholders_hide() {
+    let mut world = guarded_chain(Guards { max_change_percent: Some(30), min_instances: None });
+    world.data(&service("db"), databases(2));
+    world.tasks.obstacles().set_obstacle(&"lb".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));
+    world.request("lb").unwrap();
+    world.register("c:1");
+    world.tasks.obstacles().clear_obstacle("lb", ObstacleKind::RenameCheck);
+    world.pass(0.0);
+    assert_eq!((world.active(), world.reason("lb")), (vec!["fw"], Some("guard")));
+}
+
+#[test]
+fn a_guarded_firewall_admits_replacements() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[0].guards.max_change_percent = Some(50);
+    let mut world = site(tasks, 0);
+    world.register("a:1 b:1");
+    world.apply_all();
+    world.register("c:1 d:1");
+    assert_eq!(world.apply_all()[..3], ["fw a:1 b:1 c:1 d:1", "lb c:1 d:1", "fw c:1 d:1"]);
+    assert_eq!(world.notifications, [""; 0]);
+}
+
 #[test]
 fn a_skipped_run_does_not_apply_a_waiting_plan() {
     let mut world = chain(&["fw", "lb"]);
