@@ -248,3 +248,60 @@ fn a_delegated_module_keeps_its_instances_without_a_pending_plan_or_a_new_revisi
     assert!(!sent.is_empty());
     site.end();
 }
+
+#[test]
+fn a_guard_keeps_its_instances_after_a_harmless_edit_and_after_a_rollback() {
+    let consul = Consul::start();
+    for id in ["w1", "w2", "w3"] {
+        consul.register("web", id, &format!("10.0.0.{}", &id[1..]));
+    }
+    let mut site = Site::new(1, "calm", "1h", Vec::new());
+    let (device, task_file) = (site.path().join("device"), site.path().join("task.hcl"));
+    let task = |description: &str, argument: &str| {
+        let command = json!(["sh", "-c", "cat > $0", device, argument]);
+        format!(
+            "task {{\n name = \"t\"\n description = {description:?}\n command = {command}\n max_change_percent = 50\n \
+             guard_mode = \"keep\"\n buffer_period {{ min = \"250ms\" }}\n condition \"services\" {{ names = [\"web\"] }}\n}}\n"
+        )
+    };
+    let files = |task: String| format!("consul {{ address = \"{}\" }}\n{task}", consul.address());
+    let server_count = || {
+        let inputs = serde_json::from_str::<Value>(&fs::read_to_string(&device).ok()?).ok()?;
+        Some(inputs["services"].as_object()?.len())
+    };
+    let add = |number: usize| {
+        consul.register("web", &format!("new{number}"), &format!("10.0.1.{number}"));
+        until("the device has the kept and the new instances", || server_count() == Some(3 + number));
+    };
+    let reload = |site: &mut Site, task: String| {
+        site.shape.more = files(task);
+        site.configure(0);
+        assert!(site.command(0, &["reload"]).status.success());
+    };
+    site.shape.more = files(task("first", "blue"));
+    site.bootstrap();
+    site.wait_all_succeeded(0);
+    assert!(site.command(0, &["pause"]).status.success());
+    for id in ["w1", "w2", "w3"] {
+        consul.deregister(id);
+    }
+    let guard =
+        |site: &Site| site[0].get("/v1/cluster/tasks").unwrap().json::<Value>()["tasks"][0]["obstacles"].to_string();
+    until("the guard trips", || guard(&site).contains("3 of 3 previously applied"));
+    assert!(site.command(0, &["resume"]).status.success());
+    add(1);
+
+    reload(&mut site, task("second", "blue"));
+    add(2);
+    fs::write(&task_file, task("third", "blue")).unwrap();
+    let deployment = site.command(0, &["task", "deploy", "-auto-approve", "-task-file", task_file.to_str().unwrap()]);
+    assert!(deployment.status.success(), "{deployment:?}");
+    add(3);
+
+    reload(&mut site, task("third", "green"));
+    until("the guard blocks", || guard(&site).contains("its revision differs from the applied one"));
+    let rollback = site.command(0, &["task", "rollback", "-auto-approve", "t"]);
+    assert!(rollback.status.success(), "{rollback:?}");
+    add(4);
+    site.end();
+}

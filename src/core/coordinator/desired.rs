@@ -14,6 +14,10 @@ pub(super) fn update(task: &TaskName, state: &mut State) {
     if let Some(key) = revision_key(task, state) {
         state.tasks.definitions().set_revision(task, key);
     }
+    // Only a guard that keeps instances compares revisions by their content.
+    let keeps_instances = state.registry.revision(task).is_some_and(|revision| revision.spec.run.keeps_instances);
+    let numbers = if keeps_instances { state.registry.entry(task).revisions_with_same_effect() } else { Vec::new() };
+    state.tasks.definitions().set_revisions_with_same_effect(task, numbers);
 }
 
 /// Passes a new task's first revision to the scheduler. The first run may have succeeded before that revision was

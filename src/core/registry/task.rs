@@ -60,6 +60,13 @@ impl Task {
         })
     }
 
+    /// Returns the numbers of the stored revisions whose runs write the same as those of the desired one.
+    pub(crate) fn revisions_with_same_effect(&self) -> Vec<u64> {
+        let desired = self.desired().map(|revision| revision.effect_digest());
+        let matching = self.revisions.iter().filter(|revision| Some(revision.effect_digest()) == desired);
+        matching.map(|revision| revision.number).collect()
+    }
+
     /// Returns the revision with this number.
     pub fn revision_by_number(&self, number: u64) -> Option<&Arc<TaskRevision>> {
         self.revisions.iter().find(|revision| revision.number == number && !self.record.deleted)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use serde_json::Value;
 use super::Files;
 use super::local_settings::{Providers, Secrets, plain_variables, portable_spec, set_source};
 use crate::definition::TaskSpec;
-use crate::definition::spec::Condition;
+use crate::definition::spec::{Condition, Guards, Retry, RetryLater, RunOptions};
 use crate::extensible::{UnknownFields, is_default};
 use crate::revision::{
     Digest, FileHashes, Layer, ModuleSnapshot, PackedModule, RevisionCause, RevisionContent, RevisionId, RevisionOrigin,
@@ -295,7 +296,33 @@ impl TaskRevision {
 
     /// Hashes everything that the revision defines.
     pub fn digest(&self) -> Digest {
-        let mut spec = TaskSpec { enabled: true, ..portable_spec(&self.spec) };
+        self.digest_with(&self.spec)
+    }
+
+    /// Hashes everything that can change what a run writes. It omits the settings that only describe the task, or decide
+    /// when it runs and for how long. A new setting is included until it is listed here.
+    pub(super) fn effect_digest(&self) -> Digest {
+        self.digest_with(&TaskSpec {
+            description: String::new(),
+            timeout: None,
+            grace: Duration::ZERO,
+            buffer: None,
+            retry: Retry::default(),
+            park: None,
+            guards: Guards::default(),
+            run: RunOptions {
+                retry_later: RetryLater::default(),
+                drift: None,
+                warn_behind: None,
+                ..self.spec.run.clone()
+            },
+            ..self.spec.clone()
+        })
+    }
+
+    /// Hashes the revision with `spec` in place of its definition.
+    fn digest_with(&self, spec: &TaskSpec) -> Digest {
+        let mut spec = TaskSpec { enabled: true, ..portable_spec(spec) };
         self.restore_uploaded_program(&mut spec);
         Digest::of(&(spec, &self.providers, self.id()))
     }

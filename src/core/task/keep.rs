@@ -57,14 +57,11 @@ fn kept_inputs(task_state: &TaskState, sources: &Sources, holds: &Holds) -> Resu
     // With nothing to add, a run would only delete the plan that an operator is reviewing.
     let has_plan =
         holds.obstacles(task).iter().any(|it| matches!(it.kind, ObstacleKind::Approval | ObstacleKind::Rejected));
-    if applied_revision_number(task_state) != task_state.definition.revision.map(|it| it.number) {
-        Err("its revision is not applied")
+    if !writes_as_applied(task_state) {
+        Err("its revision differs from the applied one")
     } else if current.kv_and_catalog != applied.kv_and_catalog {
         Err("a KV or catalog input changed")
-    } else if *task_state.accepted_loss() != AcceptedLoss::Nothing
-        || task_state.has_confirmed_plan()
-        || task_state.is_approved
-    {
+    } else if *task_state.accepted_loss() != AcceptedLoss::Nothing || task_state.is_approved {
         Err("an operator confirmed other instances")
     } else if spec.run.review.approval == Approval::Always
         || task_state.last_run.discarded_inputs == Some(current)
@@ -74,6 +71,14 @@ fn kept_inputs(task_state: &TaskState, sources: &Sources, holds: &Holds) -> Resu
     } else {
         Ok(KeptInputs { instances, are_applied })
     }
+}
+
+/// Whether a task's revision writes the same as that of its last success.
+fn writes_as_applied(task_state: &TaskState) -> bool {
+    let definition = &task_state.definition;
+    let applied = applied_revision_number(task_state);
+    applied == definition.revision.map(|key| key.number)
+        || applied.is_some_and(|number| definition.revisions_with_same_effect.contains(&number))
 }
 
 /// Returns the revision number of the last success. Only its event has that of a previous leader's run.

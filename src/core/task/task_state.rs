@@ -208,6 +208,8 @@ pub(super) struct TaskDefinition {
     pub(super) stage: TaskLifecycle,
     /// The revision that the task should apply, or `None` if it is not stored yet.
     pub(super) revision: Option<RevisionKey>,
+    /// The numbers of the stored revisions that write the same as `revision`. Only known with `guard_mode = "keep"`.
+    pub(super) revisions_with_same_effect: Vec<u64>,
     /// The number and time of the revision, if there is an earlier one to roll back to.
     pub(super) revertible_revision: Option<(u64, i64)>,
 }
@@ -294,6 +296,7 @@ impl TaskState {
                 enabled: spec.enabled,
                 stage: TaskLifecycle::Created,
                 revision: None,
+                revisions_with_same_effect: Vec::new(),
                 revertible_revision: None,
                 queries: spec.queries(),
                 spec: Arc::new(spec),

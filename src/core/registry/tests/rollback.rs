@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::definition::spec::GlobalDefault;
+use crate::definition::spec::{Buffer, Drift, GlobalDefault, Park};
 use crate::revision::{Package, PackedModule};
 
 use RevisionOutcome::{Failed, NotRun, Succeeded};
@@ -24,6 +24,49 @@ fn a_rollback_skips_any_number_of_failed_revisions() {
     for _ in 0..2 {
         assert_eq!(cluster.roll_back("a"), command("a", "good"));
         cluster.end_apply("a", Succeeded);
+    }
+}
+
+#[test]
+fn only_an_edit_that_cannot_change_what_a_run_writes_has_the_same_effect() {
+    const HOUR: Duration = Duration::from_hours(1);
+    type Edit = fn(&mut TaskSpec);
+    let harmless: [Edit; 10] = [
+        |spec| spec.description = "edited".to_owned(),
+        |spec| spec.timeout = Some(HOUR),
+        |spec| spec.grace = HOUR,
+        |spec| spec.buffer = Some(Buffer { min: HOUR, max: HOUR }),
+        |spec| spec.retry.retries = 9,
+        |spec| spec.park = Some(Park { after: 1, base: HOUR, cap: HOUR }),
+        |spec| spec.run.retry_later.cap = 2 * HOUR,
+        |spec| spec.run.drift = Some(Drift { every: HOUR, corrects: true }),
+        |spec| spec.run.warn_behind = Some(HOUR),
+        |spec| spec.guards.min_instances = Some(3),
+    ];
+    let others: [Edit; 5] = [
+        |spec| spec.work = if spec.module().is_some() { module(&[("port", "2")]) } else { command("m", "2") }.work,
+        |spec| spec.condition = Condition::Members { use_as_module_input: true },
+        |spec| spec.run.env.get_or_insert_default().names.push("COLOR".to_owned()),
+        |spec| spec.run.rollout.remove_within = Some(HOUR),
+        |spec| spec.run.keeps_instances = true,
+    ];
+    let edits = harmless.map(|edit| (edit, vec![1, 2])).into_iter().chain(others.map(|edit| (edit, vec![2])));
+    for (index, (edit, expected)) in edits.enumerate() {
+        for mut spec in [command("m", "1"), module(&[("port", "1")])] {
+            let mut cluster = Cluster::new(std::slice::from_ref(&spec));
+            if spec.module().is_some() {
+                cluster.run("1");
+            }
+            cluster.end_apply("m", Succeeded);
+            edit(&mut spec);
+            cluster.reload(std::slice::from_ref(&spec));
+            assert_eq!(cluster.registry.entry("m").revisions_with_same_effect(), expected, "edit {index}");
+            // A rollback undoes every edit but that of `run_env`.
+            if spec.run.env.is_none() {
+                cluster.roll_back("m");
+                assert!(cluster.registry.entry("m").revisions_with_same_effect().contains(&1), "edit {index}");
+            }
+        }
     }
 }
 

@@ -91,6 +91,15 @@ impl DefinitionHandler<'_> {
         }
     }
 
+    /// Sets the stored revisions that write the same as the one that a task should apply.
+    pub(crate) fn set_revisions_with_same_effect(&mut self, task: &str, numbers: Vec<u64>) {
+        let differs = |task_state: &TaskState| task_state.definition.revisions_with_same_effect != numbers;
+        if let Some(id) = self.task_states.id_by_name_if(task, differs) {
+            self.task_states[id].definition.revisions_with_same_effect = numbers;
+            self.task_states.request_scheduling();
+        }
+    }
+
     /// Sets the revision of a task's last success, if none is recorded.
     pub(crate) fn assume_applied_revision(&mut self, task: &str, key: RevisionKey) {
         if self.rules.is_enabled(Rule::CompareRevision)

@@ -158,6 +158,27 @@ fn the_guard_blocks_a_new_revision_but_not_a_rotated_secret() {
 }
 
 #[test]
+fn a_revision_that_writes_the_same_as_the_applied_one_keeps_the_instances() {
+    let mut world = site(vec![balancer()], 0);
+    let deploy = |world: &mut World, number, same_effect: &[u64]| {
+        world.tasks.definitions().set_revision("lb", RevisionKey { number, ..RevisionKey::default() });
+        world.tasks.definitions().set_revisions_with_same_effect("lb", same_effect.to_vec());
+        world.tasks.requests().trigger_guarded("lb", None, world.now).unwrap();
+        world.pass(0.0);
+        world.apply_all()
+    };
+    world.register(BASELINE);
+    deploy(&mut world, 1, &[1]);
+    world.register("d:4");
+    world.apply_all();
+    assert_eq!(deploy(&mut world, 2, &[1, 2]), ["lb a:1 b:2 c:3 d:4"], "a harmless edit");
+    assert_eq!(deploy(&mut world, 3, &[3]), [""; 0], "another command");
+    assert_eq!(deploy(&mut world, 4, &[1, 2, 4]), ["lb a:1 b:2 c:3 d:4"], "its rollback");
+    assert_eq!(world.reason("lb"), Some("guard"));
+    assert_eq!(deploy(&mut world, 20, &[19, 20]), [""; 0], "the applied revision is no longer stored");
+}
+
+#[test]
 fn the_guard_blocks_while_a_key_differs() {
     let mut world = site(vec![keeping(pool("lb", vec![on_web("fra"), on_key("fra")]))], 0);
     world.set_key("fra", "blue");
