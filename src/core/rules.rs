@@ -81,6 +81,8 @@ pub enum Rule {
     RevisionClosesPendingChanges,
     /// Reading a module also checks the configuration on disk (T12).
     FilesAreReadTogether,
+    /// An agent that regains its vote reports its files as a new machine does (T13).
+    LostVoteEndsReports,
     /// A plan is applied only with the inputs that it was generated for, even if its fingerprint is unknown.
     PlanIsBoundToInputs,
     /// A task is out of sync if its condition's data changed since its last successful run.

@@ -78,6 +78,11 @@ pub(super) fn handle_view(state: &mut State) {
     let agents = agents(&state.view);
     if state.term.definitions.agents != agents {
         state.term.definitions.reports.retain(|agent, _| agents.all.contains(agent));
+        if state.settings.rules.is_enabled(Rule::LostVoteEndsReports)
+            && state.term.definitions.reporters.retain(&agents)
+        {
+            store_reporters(state);
+        }
         state.term.definitions.agents = agents;
         adopt_shared_overrides(state);
         state.reconciler(&leader_info(state)).handle_agents_changed();

@@ -40,6 +40,12 @@ const BUGS: &[Bug] = &[
         disabled_rule: Some(Rule::LateSuccess),
         coverage: Script("src/core/registry/tests/adoption.rs", "a task block waits for the module that belongs to it"),
     },
+    // An agent that had lost its vote returned, and its unedited files recreated a deleted task.
+    Bug {
+        seeds: &[("agent-revisions-replaced", 1_798_946_383_000_017)],
+        disabled_rule: None,
+        coverage: Script("tests/sim/agent/stories.rs", "a removed leader returns with its disk"),
+    },
     // A plan combined the task block from before a reload with the module from after it.
     Bug {
         seeds: &[("agent-revisions-speculative", 1_798_728_571_000_068)],

@@ -14,8 +14,8 @@ use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
-    ChecksOut, Deletes, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Rebuilds, Restores, Resumes, RollsBack, Runs,
-    Saves, Stops, TakesFiles, TakesSnapshot,
+    ChecksOut, Deletes, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, LosesVote, Rebuilds, RegainsVote, Restores,
+    Resumes, RollsBack, Runs, Saves, Stops, TakesFiles, TakesSnapshot,
 };
 
 /// The orders in which an operator can update three agents.
@@ -36,6 +36,10 @@ pub(super) enum Step {
     Dies(usize),
     /// The agent's machine is gone, and the agent loses its vote.
     IsRemoved(usize),
+    /// An operator removes the dead agent, which keeps its disk.
+    LosesVote(usize),
+    /// The cluster gives the agent its vote again.
+    RegainsVote(usize),
     Deletes,
     Deploys,
     RollsBack,
@@ -59,6 +63,7 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let roll = |files| restart(&order, files);
     let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
+    let comeback = |files| vec![Dies(1), Gets(2, files), Gets(3, files), LosesVote(1), Gets(1, 1), RegainsVote(1)];
     let commit = each(|it| vec![ChecksOut(it, 2)]);
     let restore = vec![LosesAll, Restores, Resumes];
     let without_task = [each(|it| vec![ChecksOut(it, 0)]), vec![LosesAll, Saves, ChecksOut(1, 1)]].concat();
@@ -81,6 +86,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("new machines first", each(|it| vec![Gets(it + 3, 2), IsRemoved(it)]), 2),
         ("old machines first", each(|it| vec![IsRemoved(it), Gets(it + 3, 2)]), 2),
         ("a long dead agent returns", [vec![Dies(1)], long_dead, vec![Dies(2), Dies(3)], returns].concat(), 4),
+        ("a removed leader returns with its disk", comeback(2), 2),
+        ("the same, after the task was removed", comeback(0), 0),
         ("the leader removes the task and dies", vec![Gets(1, 0), Dies(1)], 0),
         ("files that are newer than the snapshot", newer.clone(), 2),
         ("the files after a restore", [newer.clone(), vec![Gets(1, 2), TakesFiles, TakesSnapshot]].concat(), 2),
@@ -118,6 +125,11 @@ fn world_after(steps: &[Step], rules: Rules, seed: u64, tracing: bool) -> Result
     world.wait_until_stable()?;
     for step in steps {
         world.apply_step(*step);
+        if let RegainsVote(agent) = *step {
+            let is_leader =
+                world.becomes(60 * SECOND, |world| world.leader().is_some_and(|life| life.host == agent - 1))?;
+            world.expect("healing", is_leader, || format!("n{agent} does not lead again"))?;
+        }
         world.wait_until_stable()?;
     }
     Ok(world)
@@ -198,6 +210,8 @@ impl World {
                 self.hosts[agent - 1].is_replaced = true;
                 self.force_leave(agent - 1, self.hosts[agent - 1].disk.durable.instance);
             }
+            LosesVote(agent) => self.force_leave(agent - 1, self.hosts[agent - 1].disk.durable.instance),
+            RegainsVote(_) => {}
             Saves => self.save_snapshot(leader.unwrap(), epoch.unwrap()),
             LosesAll => {
                 self.lose_cluster(leader.unwrap());

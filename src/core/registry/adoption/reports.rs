@@ -55,12 +55,21 @@ impl Reporters {
         self.instances.contains_key(agent)
     }
 
+    /// Forgets the agents that cannot become the leader, as each task's [`PendingChanges`](super::PendingChanges) does.
+    /// Without the hashes of an agent's earlier files, its next report would look like an edit. Returns whether any
+    /// agent was forgotten.
+    pub fn retain(&mut self, agents: &Agents) -> bool {
+        let previous_count = self.instances.len();
+        self.instances.retain(|name, _| agents.all.contains(name));
+        self.leaders.retain(|name, _| agents.all.contains(name));
+        self.instances.len() < previous_count
+    }
+
     /// Records that an agent has reported. Returns the role that it had when it loaded its current configuration files:
     /// an agent that was restarted as the leader is treated as the leader. `instance` identifies its data directory,
     /// and `generation` its process.
     pub fn record(&mut self, agent: &str, instance: &str, generation: u64, agents: &Agents) -> ReporterRole {
-        self.instances.retain(|name, _| agents.all.contains(name));
-        self.leaders.retain(|name, _| agents.all.contains(name));
+        self.retain(agents);
         let previous_instance = self.instances.insert(agent.to_owned(), instance.to_owned());
         let generation_as_leader = self.leaders.remove(agent);
         let is_leader = agent == agents.leader;
