@@ -139,6 +139,28 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
     assert_eq!(watcher.instances(&web).unwrap(), []);
 }
 
+/// Consul raises only the index of the new name.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_with_a_new_service_name_leaves_its_old_service() {
+    let consul = WatchedConsul::start();
+    let register = |node: &str, id: &str, name: &str| {
+        let service = json!({"ID": id, "Service": name});
+        consul.put("catalog/register", &json!({"Node": node, "Address": "10.0.0.1", "Service": service}));
+    };
+    let instances = [("n", "shares-its-node"), ("m", "has-its-own-node"), ("n", "is-the-last")];
+    for (node, id) in instances {
+        register(node, id, "shop");
+    }
+    let shop = service("shop");
+    let settings = Settings { watch_connections: Some(1), ..consul.settings() };
+    let mut watcher = TestWatcher::start(&settings, &[shop.clone(), service("other")]).await;
+    watcher.until("first answers", |it| it.last.len() == 2).await;
+    for ((node, id), remaining) in instances.into_iter().zip([2, 1, 0]) {
+        register(node, id, "office");
+        watcher.until(id, |it| it.instances(&shop).is_some_and(|list| list.len() == remaining)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn all_services_are_read_despite_a_rate_limit() {
     let consul = WatchedConsul::with(&json!({"limits": {"rpc_rate": 20, "rpc_max_burst": 20}}));

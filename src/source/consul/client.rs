@@ -39,17 +39,24 @@ const ACLS_DISABLED_TTL: Duration = Duration::from_mins(10);
 const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 
 /// A response and its index.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Reply {
-    /// `X-Consul-Index`, or 0 if missing.
+    /// `X-Consul-Index`, or 0 if missing. The content can change without it: when an instance gets another service
+    /// name, or a permission changes.
     pub(crate) index: u64,
-    /// `None` if the content is unchanged.
-    pub(crate) content: Option<Content>,
+    pub(crate) content: Content,
     /// `X-Consul-Results-Filtered-By-ACLs`. Without it, entries may be hidden too.
     pub(crate) is_filtered: bool,
     /// Whether the response is from the streaming backend, a view in the Consul agent that does not report leaders or
     /// filtering.
     pub(crate) is_streamed: bool,
+}
+
+impl Reply {
+    /// Creates a server's unfiltered response.
+    pub(crate) fn new(index: u64, content: Content) -> Self {
+        Self { index, content, is_filtered: false, is_streamed: false }
+    }
 }
 
 /// A client with its token.
@@ -125,16 +132,14 @@ impl Client {
 
     /// Sends a non-blocking query.
     pub(crate) async fn query(&self, endpoint: &Endpoint) -> Result<Content, ConsulError> {
-        let reply = self.query_with_index(endpoint, None, None).await?;
-        reply.content.ok_or_else(|| ConsulError::Query("the response has no content".to_owned()))
+        Ok(self.query_with_index(endpoint, None).await?.content)
     }
 
-    /// Sends a query, and returns the response with its index. Skips parsing if the index equals `last_index`.
+    /// Sends a query, and returns the response with its index.
     pub(crate) async fn query_with_index(
         &self,
         endpoint: &Endpoint,
         blocking: Option<Blocking>,
-        last_index: Option<u64>,
     ) -> Result<Reply, ConsulError> {
         let response = loop {
             tokio::select! {
@@ -163,14 +168,11 @@ impl Client {
         if leaderless {
             return Err(ConsulError::Leaderless);
         }
-        if last_index == Some(index) {
-            return Ok(Reply { index, content: None, is_filtered, is_streamed });
-        }
         let content = parse(endpoint, status.as_u16(), &body).map_err(|message| ConsulError::InvalidResponse {
             path: format!("/{}", endpoint.path().join("/")),
             why: message,
         })?;
-        Ok(Reply { index, content: Some(content), is_filtered, is_streamed })
+        Ok(Reply { index, content, is_filtered, is_streamed })
     }
 
     /// The request that reads an endpoint.

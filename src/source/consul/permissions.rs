@@ -148,7 +148,7 @@ pub async fn explain_empty_result(client: &Client, query: &ConsulQuery) -> Optio
     }
     let is_filtered = match query {
         ConsulQuery::Service(query) => {
-            client.query_with_index(&Endpoint::for_service(query), None, None).await.ok()?.is_filtered
+            client.query_with_index(&Endpoint::for_service(query), None).await.ok()?.is_filtered
         }
         _ => false,
     };

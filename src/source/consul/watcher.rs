@@ -267,11 +267,11 @@ impl Driver {
         drop(health);
         while let Some(output) = self.watches.poll_output() {
             match output {
-                Output::Request { ticket, endpoint, blocking, known_index } => {
+                Output::Request { ticket, endpoint, blocking } => {
                     let (client, permit) = (self.client.clone(), self.sockets.acquire());
                     let request = async move {
                         let reply = match permit {
-                            Ok(_permit) => client.query_with_index(&endpoint, blocking, known_index).await,
+                            Ok(_permit) => client.query_with_index(&endpoint, blocking).await,
                             Err(error) => Err(error),
                         };
                         (ticket, Outcome::Reply(reply))

@@ -81,8 +81,8 @@ const WATCH_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// An instruction for the driver.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// Send a request, and return the response with the ticket. A response with an already known index is not parsed.
-    Request { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known_index: Option<u64> },
+    /// Send a request, and return the response with the ticket.
+    Request { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking> },
     /// Check whether the token may read the entries missing from a response, and return the result with the ticket.
     CheckPermissions { ticket: u64, check: PermissionCheck },
     /// Check whether this datacenter responds and has a leader.
@@ -278,7 +278,6 @@ impl Watches {
         let due_endpoints: Vec<Endpoint> =
             self.schedule.queues().iter().flat_map(|queue| self.due_requests(queue, now)).collect();
         for endpoint in due_endpoints {
-            let is_stable = !self.is_unstable(endpoint.datacenter(), now);
             let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { continue };
             let ticket = self.next_ticket;
             self.next_ticket += 1;
@@ -287,20 +286,12 @@ impl Watches {
                 && endpoint_state.response.index > 0;
             let wait = if endpoint_state.request.was_blocking { BLOCKING_WAIT } else { FIRST_BLOCKING_WAIT };
             let blocking = is_blocking.then_some(Blocking { index: endpoint_state.response.index, wait });
-            let has_valid_response = endpoint_state.response.content.is_some()
-                && endpoint_state.response.index > 0
-                && endpoint_state.failures.attempts == 0
-                && !endpoint_state.request.omit_index
-                && is_stable;
-            let is_service = matches!(endpoint, Endpoint::Service { .. });
-            let known_index = (endpoint_state.kind == Kind::Read && is_service && has_valid_response)
-                .then_some(endpoint_state.response.index);
             self.schedule.set_due(&endpoint, endpoint_state, None);
             self.schedule.set_priority(&endpoint, endpoint_state, Priority::Sweep);
             endpoint_state.request.start(ticket, is_blocking, now);
             self.rate_limits.record_request(endpoint.datacenter(), endpoint_state.kind, now);
             self.tickets.insert(ticket, (endpoint.clone(), endpoint_state.kind));
-            self.outputs.push_back(Output::Request { ticket, endpoint, blocking, known_index });
+            self.outputs.push_back(Output::Request { ticket, endpoint, blocking });
         }
     }
 
@@ -479,8 +470,9 @@ impl Watches {
         let was_unavailable = endpoint_state.failures.is_transient();
         // The streaming backend's index covers only its own view, and may lag. If its data differs, send the next
         // request without an index, so that a server handles it.
-        if reply.is_streamed && reply.index < endpoint_state.response.index {
-            if reply.content.take() != endpoint_state.response.content {
+        let is_lagging = reply.is_streamed && reply.index < endpoint_state.response.index;
+        if is_lagging {
+            if Some(&reply.content) != endpoint_state.response.content.as_ref() {
                 reply.index = 0;
             }
             endpoint_state.response.index = reply.index;
@@ -488,12 +480,13 @@ impl Watches {
         let index_regressed = reply.index < endpoint_state.response.index;
         let index = endpoint_state.response.index;
         let old = endpoint_state.response.content.clone();
-        let new = reply.content.clone().or_else(|| old.clone());
+        let new = if is_lagging { old.clone() } else { Some(reply.content) };
         let has_changed = old != new;
         if has_changed && old.is_some() {
             endpoint_state.response.changed_at = Some(now);
         }
-        // Only a permission change alters a response without changing its index.
+        // A permission change alters a response without changing its index. So does a renamed instance, and the two
+        // cannot be told apart.
         let acl_filter_changed = has_changed && index > 0 && index == reply.index;
         let [old_count, new_count] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entry_count));
         // A new token may hide more than the old one did.

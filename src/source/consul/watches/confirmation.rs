@@ -169,7 +169,7 @@ impl Watches {
         let was_blocking =
             self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking);
         match (self.content(endpoint), &reply.content) {
-            (Some(Content::Service(old)), Some(Content::Service(new))) if reply.is_streamed && was_blocking => {
+            (Some(Content::Service(old)), Content::Service(new)) if reply.is_streamed && was_blocking => {
                 let new_ids = new.iter().map(|it| (&it.node, &it.id)).collect_set();
                 old.iter().any(|it| !new_ids.contains(&(&it.node, &it.id)))
             }

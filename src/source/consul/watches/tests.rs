@@ -17,8 +17,6 @@ struct Bench {
     watches: Watches,
     now: Duration,
     out: BTreeMap<Endpoint, (u64, Option<u64>)>,
-    /// The latest request's known index, whose response need not be parsed.
-    known: BTreeMap<Endpoint, Option<u64>>,
     /// The wait time of the latest blocking query.
     waits: BTreeMap<Endpoint, Duration>,
     notices: Vec<(ConsulQuery, Result<Arc<Data>, ConsulError>)>,
@@ -82,7 +80,6 @@ impl Bench {
             watches: Watches::new(single_max.into(), String::new(), 1),
             now: Duration::from_secs(1),
             out: BTreeMap::new(),
-            known: BTreeMap::new(),
             waits: BTreeMap::new(),
             notices: Vec::new(),
             answers_pings: true,
@@ -99,11 +96,10 @@ impl Bench {
     fn drain(&mut self) {
         while let Some(output) = self.watches.poll_output() {
             match output {
-                Output::Request { ticket, endpoint, blocking, known_index } => {
+                Output::Request { ticket, endpoint, blocking } => {
                     let index = blocking.map(|it| it.index);
                     self.waits.extend(blocking.map(|it| (endpoint.clone(), it.wait)));
-                    assert!(self.out.insert(endpoint.clone(), (ticket, index)).is_none(), "asked twice at a time");
-                    self.known.insert(endpoint, known_index);
+                    assert!(self.out.insert(endpoint, (ticket, index)).is_none(), "asked twice at a time");
                 }
                 Output::CheckPermissions { check, .. } if self.hanging == Some(plan::datacenter(&check.query)) => {}
                 Output::CheckPermissions { ticket, check } => {
@@ -133,7 +129,7 @@ impl Bench {
 
     fn reply(&mut self, endpoint: &Endpoint, reply: Result<(u64, Content), ConsulError>) {
         let (ticket, _) = self.out.remove(endpoint).unwrap_or_else(|| panic!("{endpoint:?} is not asked"));
-        let reply = reply.map(|(index, content)| Reply { index, content: Some(content), ..Reply::default() });
+        let reply = reply.map(|(index, content)| Reply::new(index, content));
         self.watches.handle_reply(ticket, reply, self.now);
         self.drain();
     }
@@ -389,42 +385,35 @@ fn many_services_need_few_requests_at_a_time_and_changes_are_read() {
 }
 
 #[test]
-fn a_known_index_is_not_read_again_unless_consul_has_failed() {
+fn a_reread_service_is_compared_by_its_content_whatever_its_index() {
     let queries: Vec<ConsulQuery> = (0..50).map(|n| service(&format!("s{n:02}"))).collect();
     let mut bench = Bench::new(&queries);
     let all: Vec<String> = (0..50).map(|n| format!("s{n:02}")).collect();
     let catalog = names(&all.iter().map(String::as_str).collect::<Vec<_>>());
     answer_all(&mut bench, 10, &catalog, &checks(&[]), |_| instances(&["a"]));
     finish_reads(&mut bench, 10);
-    let watched = Endpoint::Catalog { scope: Scope::default(), node_meta: BTreeMap::new() };
-    let sweep = |bench: &mut Bench, index: u64, changed: &str| {
+    let (watched, changed) =
+        (Endpoint::Catalog { scope: Scope::default(), node_meta: BTreeMap::new() }, service("s40"));
+    let sweep = |bench: &mut Bench, catalog_index: u64, index: u64, ids: &[&str]| {
         bench.pass(2000);
-        bench.reply(&watched, Ok((index, catalog.clone())));
-        let goes_first = bench.out.contains_key(&at(&service(changed)));
-        let mut read = Vec::new();
+        bench.reply(&watched, Ok((catalog_index, catalog.clone())));
+        let goes_first = bench.out.contains_key(&at(&changed));
+        let mut read_count = 0;
         while let Some(endpoint) = bench.out.keys().find(|it| matches!(it, Endpoint::Service { .. })).cloned() {
-            read.push((endpoint.clone(), bench.known[&endpoint]));
-            let (ticket, _) = bench.out.remove(&endpoint).unwrap();
-            let is_it = endpoint == at(&service(changed));
-            let content = (is_it || bench.known[&endpoint].is_none()).then(|| instances(&["a", changed]));
-            let index = if is_it { index } else { 10 };
-            bench.watches.handle_reply(ticket, Ok(Reply { index, content, ..Reply::default() }), bench.now);
-            bench.drain();
+            let reply = if endpoint == at(&changed) { (index, instances(ids)) } else { (10, instances(&["a"])) };
+            bench.reply(&endpoint, Ok(reply));
+            read_count += 1;
         }
-        (read, goes_first)
+        assert_eq!(read_count, 50);
+        goes_first
     };
     bench.news();
-    let (read, goes_first) = sweep(&mut bench, 11, "s40");
-    assert!(!goes_first && read.len() == 50 && read.iter().all(|(_, known)| *known == Some(10)), "{read:?}");
-    assert_eq!(bench.news(), [(service("s40"), 2)]);
-    let (_, goes_first) = sweep(&mut bench, 12, "s40");
-    assert!(goes_first, "it has changed lately");
+    assert!(!sweep(&mut bench, 11, 11, &["a", "b"]));
+    assert_eq!(bench.news(), [(changed.clone(), 2)]);
+    assert!(sweep(&mut bench, 12, 12, &["a", "b"]), "it has changed lately");
     assert_eq!(bench.news(), [], "its index has moved, and nothing else");
-    bench.pass(200);
-    bench.reply(&watched, Err(away()));
-    bench.pass(1600);
-    let (read, _) = sweep(&mut bench, 13, "s40");
-    assert!(read.len() >= 50 && read.iter().all(|(_, known)| known.is_none()), "{read:?}");
+    sweep(&mut bench, 13, 12, &["a"]);
+    assert_eq!(bench.news(), [(changed.clone(), 1)], "an instance got another service name");
 }
 
 #[test]

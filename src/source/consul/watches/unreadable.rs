@@ -41,11 +41,7 @@ impl Watches {
 
     /// Treats the service as having no instances, and retries it infrequently.
     pub(super) fn skip_service(&mut self, endpoint: &Endpoint, now: Duration) {
-        self.handle_response(
-            endpoint,
-            Reply { content: Some(Content::Service(Arc::default())), ..Reply::default() },
-            now,
-        );
+        self.handle_response(endpoint, Reply::new(0, Content::Service(Arc::default())), now);
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         (endpoint_state.failures.is_skipped, self.queries.faults_changed) = (true, true);
         // A confirmation may have planned the next request.
