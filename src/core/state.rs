@@ -40,6 +40,7 @@ pub use self::decide::{StateDecision, decide, is_task_name, required_content_key
 pub use self::document::{
     CONTENT_PREFIX, INDEX_PREFIX, Lock, StateIndex, UnsavedStateRecord, Version, content_key, index_key, shell_quote,
 };
+pub(crate) use self::file::InstanceDigest;
 pub use self::file::{StateFile, StateVersion};
 pub use self::list::{LockSummary, StateSummary, UnsavedStateSummary, VersionSummary, summary};
 pub use self::orphans::Orphans;

@@ -12,6 +12,7 @@
 //! `coordinator::workspaces` persists the record, and `run::runner::state::migration` reads and copies states.
 
 pub mod actions;
+pub mod apply_reports;
 pub mod search;
 #[cfg(test)]
 mod tests;

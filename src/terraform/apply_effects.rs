@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::plan::actions::Invocation;
 use quorate_core::resource_changes::{Action, ResourceChange};
+use quorate_core::state::ResourceId;
+use quorate_core::workspace::apply_reports::ApplyReports;
 use serde::Deserialize;
+use serde_json::Value;
 
 /// The errors after which Terraform has no object to save, although the provider may have created one.
 const NO_RESULT_ERRORS: [&str; 5] = [
@@ -60,6 +63,7 @@ pub struct ApplyEffects {
     without_result: BTreeSet<Option<String>>,
     /// How often each action completed, by its address and its triggering resource.
     completed_actions: BTreeMap<(String, Option<String>), usize>,
+    reports: ApplyReports,
     /// Whether output is missing, so that any change may have started.
     has_gaps: bool,
 }
@@ -87,6 +91,7 @@ impl ApplyEffects {
         match event {
             Event::PlannedChange { change } => self.planned.extend(change.to_change()),
             Event::ApplyStart { hook } => {
+                hook.report_to(&mut self.reports);
                 if hook.creates() {
                     self.creating.insert(hook.resource.addr.clone());
                 }
@@ -136,6 +141,11 @@ impl ApplyEffects {
         let mut addresses = self.started.clone();
         addresses.extend(self.planned.iter().map(|change| change.address.clone()));
         addresses
+    }
+
+    /// Returns the changes that the apply began. Missing output only leaves some out.
+    pub fn reports(&self) -> &ApplyReports {
+        &self.reports
     }
 
     /// Whether the output proves that no change began.
@@ -239,9 +249,23 @@ struct ResourceHook {
     resource: Address,
     #[serde(default)]
     action: String,
+    /// The `id` attribute of an existing object, unless it is sensitive or no string.
+    id_value: Option<String>,
 }
 
 impl ResourceHook {
+    fn report_to(&self, reports: &mut ApplyReports) {
+        let Address { module, resource_type, resource_name, resource_key, .. } = &self.resource;
+        let module = Some(module.as_str()).filter(|module| !module.is_empty());
+        let address = ResourceId::new(module, resource_type, resource_name, resource_key.as_ref());
+        match self.action.as_str() {
+            "create" => reports.record_creation(address),
+            "update" => reports.record_update(address),
+            "delete" => reports.record_destruction(address, self.id_value.as_deref()),
+            _ => {}
+        }
+    }
+
     fn to_change(&self) -> Option<ResourceChange> {
         let actions = [Action::Create, Action::Replace, Action::Update, Action::Delete];
         let action = actions.into_iter().find(|action| action.as_str() == self.action)?;
@@ -262,6 +286,13 @@ struct ActionHook {
 #[derive(Deserialize)]
 struct Address {
     addr: String,
+    #[serde(default)]
+    module: String,
+    #[serde(default)]
+    resource_type: String,
+    #[serde(default)]
+    resource_name: String,
+    resource_key: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -283,7 +314,7 @@ impl Diagnostic {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -351,6 +382,28 @@ mod tests {
             unsaved.may_have_lost_changes(ApplyEnd::Exited(Some(1)))
                 && incomplete.may_have_lost_changes(ApplyEnd::Killed)
         );
+    }
+
+    #[test]
+    fn the_reports_identify_a_resource_by_the_parts_of_its_address() {
+        let start = |action: &str, key: Value, id: Value| {
+            let resource = json!({
+                "addr": "escaped", "module": "module.fw", "resource_type": "t", "resource_name": "n", "resource_key": key,
+            });
+            json!({"type": "apply_start", "hook": {"resource": resource, "action": action, "id_value": id}})
+        };
+        let effects = effects(&[
+            start("create", "${a}".into(), Value::Null),
+            start("update", 1.into(), "u".into()),
+            start("delete", Value::Null, "d".into()),
+            start("read", "data".into(), Value::Null),
+        ]);
+        let address = |key: Option<Value>| ResourceId::new(Some("module.fw"), "t", "n", key.as_ref());
+        let mut expected = ApplyReports::default();
+        expected.record_creation(address(Some("${a}".into())));
+        expected.record_update(address(Some(1.into())));
+        expected.record_destruction(address(None), Some("d"));
+        assert_eq!(effects.reports(), &expected);
     }
 
     #[test]

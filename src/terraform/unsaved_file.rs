@@ -8,6 +8,7 @@ use std::path::Path;
 
 use quorate_core::state::StateMetadata;
 use quorate_core::task::RunId;
+use quorate_core::workspace::apply_reports::ApplyReports;
 use quorate_core::workspace::unsaved::UnsavedOrigin;
 use quorate_proto::hex;
 
@@ -18,7 +19,8 @@ use super::durable;
 const ORIGIN_FILE: &str = ".unsaved-origin";
 /// The origin's name once a leader has placed the hold. A full disk allows a rename.
 const REPORTED_FILE: &str = ".unsaved-origin.reported";
-const ORIGIN_MAX: u64 = 4096;
+/// Leaves room for the reports of about 50,000 changes.
+const ORIGIN_MAX: u64 = 4 << 20;
 
 /// Prepares a directory for an apply.
 pub fn begin_apply(dir: &Path, origin: &UnsavedOrigin) -> io::Result<()> {
@@ -29,18 +31,24 @@ pub fn begin_apply(dir: &Path, origin: &UnsavedOrigin) -> io::Result<()> {
         .map_err(io::Error::other)
 }
 
-/// Flushes the file that an apply left, with its origin. Without such a file, removes the origin.
-pub fn end_apply(dir: &Path) -> io::Result<()> {
+/// Flushes the file that an apply left, and adds the apply's `reports` to its origin. Without such a file, removes the
+/// origin.
+pub fn end_apply(dir: &Path, reports: ApplyReports) -> io::Result<()> {
     let directory = Directory::open_existing(dir)?;
     if directory.read_range(ERRORED_STATE_FILE, 0, 0).is_err() {
         return remove_origin(dir);
     }
-    [ERRORED_STATE_FILE, ORIGIN_FILE].into_iter().try_for_each(|name| durable::flush_file(&directory, name))
+    [ERRORED_STATE_FILE, ORIGIN_FILE].into_iter().try_for_each(|name| durable::flush_file(&directory, name))?;
+    let Some(origin) = read_origin(dir, ORIGIN_FILE) else { return Ok(()) };
+    update_origin(dir, &UnsavedOrigin { reports: Some(reports), ..origin })
 }
 
-/// Replaces the origin of a file that has not been reported.
+/// Replaces the origin of a file that has not been reported. On failure, the previous origin stays.
 pub fn update_origin(dir: &Path, origin: &UnsavedOrigin) -> io::Result<()> {
     let content = serde_json::to_vec(origin)?;
+    if content.len() as u64 > ORIGIN_MAX {
+        return Err(io::Error::other("the apply changed too many resources to record them"));
+    }
     Directory::open_existing(dir)?.replace_durably(ORIGIN_FILE, &content).map(drop).map_err(io::Error::other)
 }
 
@@ -100,10 +108,12 @@ pub fn mark_reported(dir: &Path, run: RunId) -> io::Result<()> {
 mod tests {
     use std::fs;
 
+    use quorate_core::state::ResourceId;
+
     use super::*;
 
     fn apply(run: u128) -> UnsavedOrigin {
-        UnsavedOrigin { task: "fw".into(), run: RunId::from_u128(run), base: None }
+        UnsavedOrigin { task: "fw".into(), run: RunId::from_u128(run), base: None, reports: None }
     }
 
     #[test]
@@ -122,8 +132,19 @@ mod tests {
 
         begin_apply(dir, &apply(2)).unwrap();
         assert_eq!((read(dir), origin(dir)), (None, Some(apply(2))));
-        end_apply(dir).unwrap();
+        end_apply(dir, ApplyReports::default()).unwrap();
         let files: Vec<_> = fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name()).collect();
         assert_eq!(files, [format!("errored-{:032x}.tfstate", 1).as_str()]);
+    }
+
+    #[test]
+    fn the_reports_of_a_large_apply_are_stored_with_its_file() {
+        let root = tempfile::tempdir().unwrap();
+        let mut reports = ApplyReports::default();
+        (0..5_000).for_each(|key| reports.record_creation(ResourceId::new(None, "t", "n", Some(&key.into()))));
+        begin_apply(root.path(), &apply(1)).unwrap();
+        fs::write(root.path().join(ERRORED_STATE_FILE), r#"{"lineage":"l","serial":1}"#).unwrap();
+        end_apply(root.path(), reports.clone()).unwrap();
+        assert_eq!(unreported(root.path()), Some(UnsavedOrigin { reports: Some(reports), ..apply(1) }));
     }
 }

@@ -11,7 +11,7 @@ pub struct ResourceId(u64);
 
 impl ResourceId {
     /// Hashes the parts of an address. States have only those, and Terraform versions escape a key differently.
-    pub(crate) fn new(module: Option<&str>, kind: &str, name: &str, key: Option<&Value>) -> Self {
+    pub fn new(module: Option<&str>, kind: &str, name: &str, key: Option<&Value>) -> Self {
         let hash = blake3::hash(&serde_json::to_vec(&(module, kind, name, key)).unwrap_or_default());
         Self(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))
     }

@@ -131,6 +131,55 @@ impl<'a> StateFile<'a> {
         }
         Some(instances)
     }
+
+    /// Hashes each managed resource instance, unless the resources are unknown.
+    pub(crate) fn instance_digests(&self) -> Option<BTreeSet<InstanceDigest>> {
+        #[derive(Deserialize)]
+        struct Resource {
+            module: Option<String>,
+            mode: String,
+            #[serde(rename = "type")]
+            kind: String,
+            name: String,
+            instances: Vec<Value>,
+        }
+        let mut digests = BTreeSet::new();
+        // Only one resource's attributes are in memory at a time.
+        for raw in serde_json::from_str::<Vec<&RawValue>>(self.resources?.get()).ok()? {
+            let Resource { module, mode, kind, name, instances } = serde_json::from_str(raw.get()).ok()?;
+            if mode == "data" {
+                continue;
+            }
+            digests.extend(instances.iter().map(|instance| InstanceDigest {
+                address: ResourceId::new(module.as_deref(), &kind, &name, instance.get("index_key")),
+                id: Some(&instance["attributes"]["id"]).filter(|id| !id.is_null()).map(InstanceDigest::hash_id),
+                content: hash(&[&instance["attributes"], &instance["status"]]),
+            }));
+        }
+        Some(digests)
+    }
+}
+
+/// The hashes by which a resource instance is compared between two states.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct InstanceDigest {
+    pub(crate) address: ResourceId,
+    /// The hash of the `id` attribute, which not every resource type has.
+    pub(crate) id: Option<u64>,
+    /// The hash of all attributes, and of whether the instance is tainted.
+    content: u64,
+}
+
+impl InstanceDigest {
+    /// Hashes the value of an `id` attribute. The result is persisted, so it must be stable across versions.
+    pub(crate) fn hash_id(id: &Value) -> u64 {
+        hash(id)
+    }
+}
+
+fn hash(value: &impl Serialize) -> u64 {
+    let hash = blake3::hash(&serde_json::to_vec(value).unwrap_or_default());
+    hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
 /// The lineage and serial by which Terraform identifies a state version.

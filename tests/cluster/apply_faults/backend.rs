@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 use test_support::server::{Response, serve};
-use test_support::{quorate, stderr, until};
+use test_support::wait::LONG_LIMIT;
+use test_support::{quorate, stderr, until, within};
 
 use super::{Fixture, MODULE, agents};
 
@@ -12,15 +13,21 @@ use super::{Fixture, MODULE, agents};
 #[derive(Default)]
 struct Backend {
     state: Option<Value>,
+    /// Whether writes are refused.
     is_denied: bool,
+    /// Whether reads are refused too.
+    is_down: bool,
 }
 
-/// Starts an apply, which fails to save its state once the gate opens.
-fn denied_apply(count: usize) -> (Fixture, Arc<Mutex<Backend>>) {
+/// Starts a backend, and returns it with its block.
+fn serve_backend() -> (Arc<Mutex<Backend>>, String) {
     let backend = Arc::new(Mutex::new(Backend::default()));
     let served = backend.clone();
     let address = serve(move |request| {
         let mut backend = served.lock().unwrap();
+        if backend.is_down {
+            return Response::new(403, "");
+        }
         if request.method == "GET" {
             return backend.state.as_ref().map_or(Response::new(404, ""), |it| Response::json(200, &it.to_string()));
         }
@@ -30,8 +37,13 @@ fn denied_apply(count: usize) -> (Fixture, Arc<Mutex<Backend>>) {
         backend.state = Some(serde_json::from_slice(&request.body).unwrap());
         Response::new(200, "")
     });
-    let config =
-        format!("driver \"terraform\" {{\n backend \"http\" {{ address = \"http://{address}/{{task}}\" }}\n}}");
+    (backend, format!("backend \"http\" {{ address = \"http://{address}/{{task}}\" }}"))
+}
+
+/// Starts an apply, which fails to save its state once the gate opens.
+fn denied_apply(count: usize) -> (Fixture, Arc<Mutex<Backend>>) {
+    let (backend, block) = serve_backend();
+    let config = format!("driver \"terraform\" {{\n {block}\n}}");
     let mut net = Fixture::new(agents(count), MODULE, &config, "grace = \"5s\"");
     backend.lock().unwrap().is_denied = true;
     net.start_apply();
@@ -84,7 +96,7 @@ fn a_state_that_someone_changed_is_not_overwritten() {
     wait_held(&net, 0, "errored.tfstate on a1");
     // Terraform would push anything over an emptied state.
     let emptied = json!({"version": 4, "terraform_version": "1.0.0", "lineage": "l", "serial": 7, "outputs": {}, "resources": []});
-    *backend.lock().unwrap() = Backend { state: Some(emptied.clone()), is_denied: false };
+    *backend.lock().unwrap() = Backend { state: Some(emptied.clone()), ..Backend::default() };
     wait_held(&net, 0, "The leader does not push it");
     assert_eq!(backend.lock().unwrap().state, Some(emptied));
     net.0.end();
@@ -98,4 +110,79 @@ fn the_hold_says_that_its_file_is_gone() {
     std::fs::remove_file(net.0[0].data().with_file_name("tasks").join("net/errored.tfstate")).unwrap();
     wait_held(&net, 0, "the file is gone");
     net.0.end();
+}
+
+/// The apply after the file `second` appears takes long enough to save an intermediate state. Once the gate opens, it
+/// destroys one resource and creates another.
+const LONG_MODULE: &str = r#"
+variable "services" {}
+locals { second = fileexists("DIR/second") }
+resource "terraform_data" "untouched" {}
+resource "terraform_data" "old" {
+  for_each = toset(local.second ? [] : ["$${escaped}"])
+  provisioner "local-exec" {
+    when    = destroy
+    command = "while [ ! -e DIR/gate ]; do sleep 0.05; done"
+  }
+}
+# Terraform counts the 20 seconds from its first change.
+resource "terraform_data" "first" {
+  count = local.second ? 1 : 0
+}
+resource "terraform_data" "slow" {
+  count      = local.second ? 1 : 0
+  depends_on = [terraform_data.first]
+  provisioner "local-exec" { command = "sleep 21" }
+}
+resource "terraform_data" "last" {
+  count      = local.second ? 1 : 0
+  depends_on = [terraform_data.slow]
+  provisioner "local-exec" { command = "while [ ! -e DIR/gate ]; do sleep 0.05; done; echo made >> DIR/made" }
+}
+"#;
+
+/// Lets a long apply end while its backend is down, and returns once the task is held.
+fn long_apply_in_an_outage(driver: &str) -> (Fixture, Arc<Mutex<Backend>>) {
+    let (backend, block) = serve_backend();
+    let mut net =
+        Fixture::new(agents(1), LONG_MODULE, &format!("driver \"terraform\" {{\n {driver}\n {block}\n}}"), "");
+    net.0.bootstrap();
+    net.wait_in_sync(0);
+    std::fs::write(net.0.path().join("second"), "").unwrap();
+    net.run(0, "task run net");
+    within(LONG_LIMIT, "the apply has saved an intermediate state", || {
+        backend.lock().unwrap().state.as_ref().is_some_and(|state| state.to_string().contains("slow"))
+    });
+    backend.lock().unwrap().is_down = true;
+    net.open_gate();
+    wait_held(&net, 0, "errored.tfstate on a1");
+    (net, backend)
+}
+
+/// The `driver` settings for Terraform and for OpenTofu, which raise the serial of an unsaved state differently.
+fn drivers() -> [String; 2] {
+    [String::new(), format!("path = {}", json!(test_support::programs::fetch("conda", &["opentofu"]).join("bin/tofu")))]
+}
+
+#[test]
+fn a_long_apply_is_pushed_over_its_own_intermediate_state() {
+    for driver in drivers() {
+        let (net, backend) = long_apply_in_an_outage(&driver);
+        backend.lock().unwrap().is_down = false;
+        net.assert_nothing_lost(0);
+    }
+}
+
+#[test]
+fn a_long_apply_is_not_pushed_over_an_edit_of_its_intermediate_state() {
+    for driver in drivers() {
+        let (net, backend) = long_apply_in_an_outage(&driver);
+        // Like `state rm`, but with a serial that is still below the file's.
+        let mut edited = backend.lock().unwrap().state.take().unwrap();
+        edited["resources"].as_array_mut().unwrap().retain(|resource| resource["name"] != "untouched");
+        *backend.lock().unwrap() = Backend { state: Some(edited.clone()), ..Backend::default() };
+        wait_held(&net, 0, "The leader does not push it");
+        assert_eq!(backend.lock().unwrap().state, Some(edited));
+        net.0.end();
+    }
 }

@@ -1,6 +1,7 @@
 //! A module whose Terraform backend refuses writes for a while, as leaders change. A colleague may edit the state then.
+//! A long apply saves an intermediate state first.
 //!
-//! - "overwrite": no push brings back a resource that the colleague removed from the state.
+//! - "overwrite": no push brings back a resource that the colleague removed from the state, unless its apply created it.
 //! - "no operator": without that edit, the task is not held once the backend is back, and applies the next change.
 //! - "unsaved": the state has every other resource, unless a hold or warning names the run that created it.
 
@@ -11,9 +12,10 @@ use std::rc::Rc;
 use quorate_core::coordinator::{OneOffResult, Request};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::hold::{Hold, HoldChange, Reason};
-use quorate_core::state::StateFile;
+use quorate_core::state::{ResourceId, StateFile};
 use quorate_core::task::manual::{ManualResult, ManualRun};
 use quorate_core::task::{Outcome, RunId, StartAttempt};
+use quorate_core::workspace::apply_reports::ApplyReports;
 use quorate_core::workspace::unsaved::{self, PushDecision, PushResult, UnsavedOrigin};
 use quorate_core::workspace::{BackendAccess, Location};
 
@@ -56,7 +58,8 @@ impl World {
         let outage = self.rng.range(SECOND, 10 * SECOND);
         self.run_until(self.now + outage)?;
         let mut state = self.pushes.state();
-        if self.rng.percent(30) && !state.resources.is_empty() {
+        let is_settled = |id: &u64| !self.pushes.files.contains_key(&self.pushes.created[id]);
+        if state.resources.first().is_some_and(is_settled) && self.rng.percent(30) {
             (self.pushes.removed, state.serial) = (state.resources.pop_first(), state.serial + 1);
             self.pushes.stored = state.encode(MODULE);
             self.stats.count("edits by a colleague");
@@ -113,9 +116,26 @@ impl World {
         state.resources.insert(resource);
         self.pushes.created.insert(resource, run);
         if self.pushes.refuses_writes {
+            let (base, mut reports) = (StateFile::read(&self.pushes.stored).version(), ApplyReports::default());
+            let mut created = vec![resource];
+            // The backend failed only after this apply's first write.
+            if self.pushes.files.is_empty() && self.rng.percent(50) {
+                state.serial += 1;
+                self.pushes.stored = state.encode(MODULE);
+                created.push(self.number());
+            }
+            for id in created {
+                state.resources.insert(id);
+                self.pushes.created.insert(id, run);
+                reports.record_creation(ResourceId::new(
+                    Some(&format!("module.{MODULE}")),
+                    "t",
+                    &format!("r{id}"),
+                    None,
+                ));
+            }
             state.serial += 3;
-            let origin =
-                UnsavedOrigin { task: MODULE.into(), run, base: StateFile::read(&self.pushes.stored).version() };
+            let origin = UnsavedOrigin { task: MODULE.into(), run, base, reports: Some(reports) };
             self.pushes.files.insert(run, (origin, state.encode(MODULE)));
             return self.report_file(life, run);
         }
@@ -178,6 +198,8 @@ impl World {
             PushDecision::Push(_) if self.pushes.refuses_writes || !self.has_authority(life, start.run) => None,
             PushDecision::Push(content) => {
                 self.stats.count("states pushed");
+                let is_intermediate = StateFile::read(&self.pushes.stored).version() != origin.base;
+                self.stats.add("pushes over an intermediate state", is_intermediate.into());
                 self.pushes.stored = content;
                 Some(PushResult::Saved)
             }

@@ -448,7 +448,7 @@ impl Scenario {
         } else if self.has_pools() {
             &["failing sites inherited", "silent sites inherited", "waits done in an outage", "full restarts"]
         } else if self.has_pushes() {
-            &["states pushed", "edits by a colleague"]
+            &["states pushed", "pushes over an intermediate state", "edits by a colleague"]
         } else if self.has_apply_faults() {
             &["inline states", "blob states", "lost applies", "states set aside"]
         } else if self.has_blips() {

@@ -29,18 +29,19 @@ pub(in crate::runner) async fn begin_apply(workspace: &WorkingDir<'_>) -> Result
     if workspace.has_cluster_state() || start.workspace.is_none() {
         return Ok(());
     }
-    let origin =
-        UnsavedOrigin { task: start.task.clone(), run: start.run, base: workspace.record.current().version().cloned() };
+    let base = workspace.record.current().version().cloned();
+    let origin = UnsavedOrigin { task: start.task.clone(), run: start.run, base, reports: None };
     blocking(move || unsaved_file::begin_apply(&dir, &origin)).await
 }
 
-/// Flushes the state that an apply could not save, unless the apply may still be running.
+/// Flushes the state that an apply could not save, with what the apply reported, unless the apply may still be running.
 pub(in crate::runner) async fn end_apply(workspace: &WorkingDir<'_>, result: &Result<ProcessResult, AttemptError>) {
+    if workspace.has_cluster_state() || matches!(result, Err(AttemptError::GuardianLost(_))) {
+        return;
+    }
     let (task, dir) = (workspace.run.start.task.as_str(), workspace.run.dir().to_owned());
-    if !workspace.has_cluster_state()
-        && !matches!(result, Err(AttemptError::GuardianLost(_)))
-        && let Err(error) = blocking(move || unsaved_file::end_apply(&dir)).await
-    {
+    let reports = workspace.effects().reports().clone();
+    if let Err(error) = blocking(move || unsaved_file::end_apply(&dir, reports)).await {
         warn!(task, reason = error.message(), "failed to flush an unsaved state");
     }
 }
