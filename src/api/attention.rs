@@ -51,6 +51,7 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
             problems.extend(members::differing_modules(cluster, &tasks.tasks));
             problems.extend(sources::problems(tasks));
             problems.extend(states::search_problems(tasks));
+            problems.extend(states::removed_task_problems(tasks));
             problems.extend(tasks.tasks.iter().flat_map(tasks::problems));
         }
         Err(reason) => {

@@ -378,6 +378,9 @@ pub struct ClusterTasksBody {
     /// Tasks in the leader's configuration files that were deleted at runtime and remain deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<String>,
+    /// The `unsaved-state` holds of deleted or renamed tasks that used a Terraform backend, by the old task name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_task_holds: BTreeMap<String, Vec<HoldBody>>,
     /// IDs of the runs that appear under no task: inspections, and the first run of a task that is being created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schemars(extend("items" = {"type": "string", "format": "uuid"})))]

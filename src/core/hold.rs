@@ -181,6 +181,19 @@ impl Hold {
         self.with_advice(task, &advice)
     }
 
+    /// Returns [`Self::unsaved_in_backend`] with the advice for a task that was deleted or renamed, which has no run that
+    /// could push the file.
+    #[must_use]
+    pub fn for_removed_task(&self, task: &str) -> Self {
+        let Some(description) = self.text.strip_suffix(PUSH_ADVICE) else { return self.clone() };
+        let text = format!(
+            "{description}The leader does not push it, because there is no task '{task}'. Dismissing alone gives up \
+             the file, so the resources that only it has would be created twice. Fix the backend, log in to that agent, \
+             and compare the file with the backend's state: the push undoes any later change"
+        );
+        Self { text, ..self.clone() }
+    }
+
     fn with_advice(&self, task: &str, advice: &str) -> Option<Self> {
         let text = format!("{}{advice}", self.text.strip_suffix(PUSH_ADVICE)?);
         Some(Self { text, command: dismiss_command(task), ..self.clone() })

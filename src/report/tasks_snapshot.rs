@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 pub use quorate_core::coordinator::ExecutorView;
 use quorate_core::definition::{SourceId, TaskSpec};
+use quorate_core::hold::Hold;
 use quorate_core::records::Pause;
 use quorate_core::records::plans::PlanView;
 use quorate_core::registry::{self, DefinitionDiff};
@@ -39,6 +40,8 @@ pub struct TasksSnapshot {
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Why tasks that started without a Terraform state may have one elsewhere.
     pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    /// The holds of deleted or renamed tasks whose last state is missing from their backend.
+    pub removed_task_holds: BTreeMap<TaskName, Vec<Hold>>,
     /// The revision of each task that has one.
     pub revisions: registry::TasksByName,
     /// Members that execute runs, sorted by ID; empty if only the leader executes runs.

@@ -97,6 +97,7 @@ impl Publisher {
                 pause,
                 plans,
                 search_warnings,
+                removed_task_holds,
                 revisions,
                 executors,
             } = Snapshot::clone(snapshot);
@@ -115,6 +116,7 @@ impl Publisher {
                 pause,
                 plans,
                 search_warnings,
+                removed_task_holds,
                 revisions,
                 executors,
             }

@@ -31,6 +31,16 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
     problems
 }
 
+/// Reports the states that deleted or renamed tasks could not save to a backend.
+pub(super) fn removed_task_problems(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
+    tasks.removed_task_holds.iter().flat_map(|(name, holds)| {
+        holds.iter().map(move |hold| {
+            ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state(name), format!("{name}: {}", hold.text))
+                .with_command(&hold.command)
+        })
+    })
+}
+
 /// Reports the tasks that started without a state although one may exist in Consul.
 pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let mut problems = Vec::new();

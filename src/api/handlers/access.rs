@@ -126,6 +126,12 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
             .map(|(t, plan)| (t.clone(), plan.clone()))
             .collect_map(),
         deleted: tasks.deleted.iter().filter(|task| is_visible(task)).cloned().collect(),
+        removed_task_holds: tasks
+            .removed_task_holds
+            .iter()
+            .filter(|(task, _)| is_visible(task))
+            .map(|(task, holds)| (task.clone(), holds.clone()))
+            .collect_map(),
     })
 }
 

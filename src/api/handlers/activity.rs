@@ -179,7 +179,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
     }
 }
 
-fn hold_body(hold: &Hold) -> HoldBody {
+pub(super) fn hold_body(hold: &Hold) -> HoldBody {
     HoldBody {
         reason: hold.reason.as_str().to_owned(),
         held: hold.blocks,

@@ -55,6 +55,11 @@ pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
         executors: tasks.executors.iter().map(executors::executor_body).collect(),
         pause: tasks.pause.as_deref().map(super::pause::pause_body),
         deleted: to_strings(&tasks.deleted),
+        removed_task_holds: tasks
+            .removed_task_holds
+            .iter()
+            .map(|(task, holds)| (task.to_string(), holds.iter().map(super::activity::hold_body).collect()))
+            .collect_map(),
         trials: tasks.unlisted_runs.iter().map(ToString::to_string).collect(),
         request_id: call.id(),
     };

@@ -132,6 +132,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         answered_by: "cts-01".to_owned(),
         stale_since: None,
         deleted: Vec::new(),
+        removed_task_holds: std::collections::BTreeMap::new(),
         trials: Vec::new(),
         differences: std::collections::BTreeMap::new(),
         pause: None,

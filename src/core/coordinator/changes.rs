@@ -86,6 +86,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
                     change => cx.state.change_holds(&task, change),
                 }
             }
+            super::renames::update_advice(&task, cx.state);
             Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().hold_message(&task))))
         }
         Request::ShowHold { task } => {

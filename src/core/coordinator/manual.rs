@@ -33,6 +33,11 @@ pub(super) fn begin(
             ManualRun::other_backend_hint(from)
         )));
     }
+    if let ManualRun::MoveState { from } = &run
+        && let Some(hold) = cx.state.unsaved_holds(from).first()
+    {
+        return Err(ChangeError::Conflict(format!("the state of '{from}' cannot be moved yet: {}", hold.summary())));
+    }
     cx.check_one_off_allowed(&spec)?;
     let disabled_task = spec.enabled && matches!(run, ManualRun::Destroy { .. });
     let time = cx.state.time;

@@ -243,6 +243,19 @@ pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskN
     }
 }
 
+/// Updates the advice of the tasks that are held as a rename of `previous`, whose own holds changed.
+pub(super) fn update_advice(previous: &TaskName, state: &mut State) {
+    if state.registry.has(previous) {
+        return;
+    }
+    for (task, rename) in state.term.renames() {
+        let is_held = state.tasks.view().task_holds(&task).iter().any(|hold| hold.reason == Reason::Renamed);
+        if is_held && rename.predecessors.first().is_some_and(|first| first.name == *previous) {
+            state.change_holds(&task, &HoldChange::Place(rename_hold(&task, &rename.predecessors, state)));
+        }
+    }
+}
+
 /// Completes a rename check. Holds the task if a possible predecessor remains, and releases it otherwise.
 fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.predecessors.is_empty() {
@@ -277,10 +290,15 @@ fn rename_hold(task: &TaskName, predecessors: &[RemovedTask], state: &State) -> 
     } else {
         String::new()
     };
+    let unsaved_hint = if state.unsaved_holds(previous).is_empty() {
+        String::new()
+    } else {
+        ", and first resolve its unsaved state, as `quorate status` describes".to_owned()
+    };
     let message = format!(
         "it would recreate the resources of '{previous}', a removed task with the same module, condition and \
          variables{others_hint}.{deployment_hint} If it is a different task, {delete_hint}`{dismiss}` keeps the old Terraform \
-         state and lets the task run. Otherwise, make sure that it is '{previous}' under a new name"
+         state and lets the task run. Otherwise, make sure that it is '{previous}' under a new name{unsaved_hint}"
     );
     Hold { command: format!("quorate state move {previous} {task}"), ..Hold::new(task, Reason::Renamed, message) }
 }

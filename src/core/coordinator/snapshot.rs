@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::definition::TaskSpec;
+use crate::hold::Hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::registry::{DefinitionDiff, TasksByName};
@@ -29,6 +30,8 @@ pub struct Snapshot {
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Why tasks that started without a Terraform state may have one elsewhere.
     pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    /// The holds of deleted or renamed tasks whose last state is missing from their backend.
+    pub removed_task_holds: BTreeMap<TaskName, Vec<Hold>>,
     /// The revisions of each task.
     pub revisions: TasksByName,
     /// Members that execute runs, sorted by ID. Empty if only the leader executes runs.

@@ -17,6 +17,7 @@ use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
+use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::records;
@@ -201,6 +202,7 @@ impl State {
             pause: self.term.pause.current().cloned(),
             plans: self.term.plans.clone(),
             search_warnings: self.term.search_warnings.clone(),
+            removed_task_holds: self.removed_task_holds(),
             revisions: self.registry.stored_tasks().clone(),
             executors: self.tasks.view().executors(),
         })
@@ -342,6 +344,23 @@ impl State {
         self.settings.rules.is_enabled(Rule::LaterApplyEndsHold) && !commands.any(|event| runs.contains(&event.id))
     }
 
+    /// Returns the holds for the unsaved states of a task name, with advice that also applies once the task is removed.
+    pub(super) fn unsaved_holds(&self, task: &TaskName) -> Vec<Hold> {
+        let holds = self.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
+        holds.map(|hold| if self.registry.has(task) { hold.clone() } else { hold.for_removed_task(task) }).collect()
+    }
+
+    /// Returns the unsaved states that removed tasks left for a backend. No task report has these holds.
+    fn removed_task_holds(&self) -> BTreeMap<TaskName, Vec<Hold>> {
+        let removed_tasks = self.term.pushes.keys().filter(|task| !self.registry.has(task));
+        // Addresses need the operate role, and the advice does not use them.
+        let without_resources = |hold| Hold { resources: Unencoded::default(), ..hold };
+        let holds = removed_tasks.map(|task| {
+            (task.clone(), self.unsaved_holds(task).into_iter().map(without_resources).collect::<Vec<_>>())
+        });
+        holds.filter(|(_, holds)| !holds.is_empty()).collect_map()
+    }
+
     /// Replaces a task's holds: persists them, publishes the changes, and blocks or unblocks the task.
     pub(super) fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
         self.recorder.write([records::holds_entry(task, holds)]);
@@ -356,6 +375,7 @@ impl State {
         self.tasks.obstacles().set_holds(task, holds, self.time.moment());
         if !self.settings.stores_terraform_state {
             self.term.schedule_push(task, holds, self.time.now.mono);
+            self.is_snapshot_stale |= !self.registry.has(task);
         }
     }
 

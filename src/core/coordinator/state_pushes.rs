@@ -13,7 +13,7 @@ use super::leader_state::ActivePush;
 use super::state::State;
 use super::{OneOffResult, workspaces};
 use crate::extensible::Unencoded;
-use crate::hold::{Hold, HoldChange, Reason};
+use crate::hold::{Hold, HoldChange};
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, RunId, TaskName};
 use crate::workspace::unsaved::PushResult;
@@ -33,7 +33,7 @@ const BUSY_DELAY: Duration = Duration::from_secs(1);
 pub(super) fn advance(cx: &mut Context<'_>) {
     let now = cx.state.time.now.mono;
     for (task, mut schedule) in std::mem::take(&mut cx.state.term.pushes) {
-        let holds = unsaved_holds(&task, cx.state);
+        let holds = cx.state.unsaved_holds(&task);
         match &mut schedule.active {
             Some(push) if !push.is_cancelled && cx.runs.get(push.run).is_some() => {
                 push.is_cancelled = !stands(&push.hold, &holds);
@@ -77,7 +77,7 @@ pub(super) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
         Some((task.clone(), push, schedule.attempts))
     });
     let Some((task, ActivePush { hold, .. }, attempts)) = finished else { return };
-    if !stands(&hold, &unsaved_holds(&task, state)) {
+    if !stands(&hold, &state.unsaved_holds(&task)) {
         return;
     }
     let delay = if let Some(OneOffResult::Manual(ManualResult::Unsaved(result))) = result {
@@ -88,7 +88,7 @@ pub(super) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
         let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
         if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
     };
-    let has_others = unsaved_holds(&task, state).len() > 1;
+    let has_others = state.unsaved_holds(&task).len() > 1;
     if let Some(schedule) = state.term.pushes.get_mut(&task) {
         schedule.due_at = state.time.now.mono + if has_others { delay.min(LONG_OUTAGE_DELAY) } else { delay };
     }
@@ -117,10 +117,6 @@ fn handle_result(task: &TaskName, hold: Hold, result: PushResult, state: &mut St
 
 fn stands(hold: &Hold, holds: &[Hold]) -> bool {
     holds.iter().any(|it| (it.run, &it.agent) == (hold.run, &hold.agent))
-}
-
-fn unsaved_holds(task: &TaskName, state: &State) -> Vec<Hold> {
-    state.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState).cloned().collect()
 }
 
 /// Starts the run for a hold, unless the task is busy or gone.
