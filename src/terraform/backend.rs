@@ -141,6 +141,33 @@ fn consul_backend(access: &ConsulAccess, overrides: &Map<String, Value>) -> Sele
     SelectedBackend { backend: Backend { kind: "consul".to_owned(), body }, env: environment(access) }
 }
 
+/// Returns the key of a task's state, if Terraform reaches it exactly as the agent's own Consul client does. Another
+/// Consul may have an old copy under the same key.
+///
+/// `env` is Terraform's environment, and `scope` the client's namespace and partition.
+pub fn key_in_own_consul(
+    selected: &SelectedBackend,
+    env: &[(String, String)],
+    access: &ConsulAccess,
+    scope: [&str; 2],
+    task: &str,
+) -> Option<String> {
+    let Backend { kind, body } = &selected.backend;
+    let own_body = consul_backend(access, &Map::new()).backend.body;
+    let is_own_argument = |(name, value): (&String, &Value)| {
+        matches!(name.as_str(), "path" | "gzip" | "lock") || own_body.get(name) == Some(value)
+    };
+    let variable = |name: &str| env.iter().rfind(|(key, _)| key == name).map_or("", |(_, value)| value.as_str());
+    // A token implies a namespace.
+    let is_own_consul = kind == "consul"
+        && body.iter().all(is_own_argument)
+        && selected.env.iter().all(|(name, value)| variable(name) == value)
+        && variable("CONSUL_HTTP_TOKEN").is_empty() == access.token.expose().is_empty()
+        && ["CONSUL_NAMESPACE", "CONSUL_PARTITION"].map(variable) == scope;
+    let path = body.get("path")?.as_str()?;
+    is_own_consul.then(|| format!("{path}-env:{task}"))
+}
+
 /// Derives the backend's `path` from `kv_path` exactly as CTS does. With any other path, Terraform would find no state
 /// and recreate every resource.
 pub fn state_path(kv_path: &str) -> String {
@@ -209,6 +236,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_agent_reads_a_state_itself_only_from_its_own_consul() {
+        let key = |body: Value, variable: Option<(&str, &str)>, namespace: &str| {
+            let backend = Backend { kind: "consul".to_owned(), body: body.as_object().unwrap().clone() };
+            let selected = select(Some(&backend), Some(&access()), &DefaultBackend::Local);
+            let mut env = selected.env.clone();
+            env.extend(variable.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            key_in_own_consul(&selected, &Vec::from_iter(env), &access(), [namespace, ""], "lb")
+        };
+        let own = json!({"address": "consul:8501", "gzip": false, "lock": false, "path": "states"});
+        assert_eq!(key(own, None, "").unwrap(), "states-env:lb");
+        assert_eq!(key(json!({}), Some(("CONSUL_NAMESPACE", "net")), "net").unwrap(), "cts/terraform-env:lb");
+        for body in [json!({"address": "other:8501"}), json!({"datacenter": "dc2"}), json!({"access_token": "t"})] {
+            assert_eq!(key(body.clone(), None, ""), None, "{body}");
+        }
+        for name in ["CONSUL_NAMESPACE", "CONSUL_PARTITION", "CONSUL_HTTP_TOKEN"] {
+            assert_eq!(key(json!({}), Some((name, "other")), ""), None, "{name}");
+        }
+        assert_eq!(key(json!({}), None, "net"), None);
+        assert_eq!(key_in_own_consul(&SelectedBackend::default(), &[], &access(), ["", ""], "lb"), None);
+    }
 
     #[test]
     fn consul_is_the_default_with_its_credentials_in_the_environment_only() {

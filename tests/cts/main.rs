@@ -15,6 +15,7 @@ mod harness;
 mod ability;
 mod api;
 mod catalog;
+mod consul_backend;
 mod default_consul;
 mod encryption;
 mod failover;

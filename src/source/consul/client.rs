@@ -206,6 +206,11 @@ impl Client {
         Ok((response.status(), self.body(response, endpoint).await?))
     }
 
+    /// Returns the namespace and partition of the keys that [`Self::read_key`] reads. Each is empty unless configured.
+    pub fn namespace_and_partition(&self) -> [&str; 2] {
+        [&self.settings.namespace, &self.settings.partition]
+    }
+
     /// Whether Consul recently reported that ACLs are disabled.
     pub(super) fn acls_disabled(&self) -> bool {
         self.acls_disabled_at

@@ -1,9 +1,10 @@
-//! Looks at the Consul key in which CTS stores a task's state, with the agent's own client. Unlike Terraform, that
-//! takes no lock and leaves the task directory alone.
+//! Reads a task's state from its Consul key, where CTS or the `consul` backend stores it, with the agent's own client.
+//! Unlike Terraform, that starts no process, takes no lock and leaves the task directory alone.
 
 use std::io::Read as _;
 use std::time::Duration;
 
+use quorate_base::runtime::spawn_blocking;
 use quorate_core::definition::SourceId;
 use quorate_core::state::StateFile;
 use quorate_core::workspace::search::LocationContents;
@@ -14,10 +15,12 @@ use tracing::info;
 use super::migration::StateMigration;
 use crate::runner::attempt_error::AttemptError;
 
-/// How long a run waits for Consul. The result only adds a warning, or leads to a search with Terraform.
+/// How long a run waits for Consul. The result only adds a warning, or saves a Terraform command.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A compressed state above this size is assumed to have resources.
 const DECOMPRESSED_MAX: u64 = 1 << 20;
+/// Terraform pulls an applied state above this size.
+const APPLIED_MAX: u64 = 64 << 20;
 
 impl StateMigration<'_> {
     /// Whether CTS may have run this task with a state in Consul that is not the run's backend.
@@ -52,6 +55,33 @@ impl StateMigration<'_> {
         info!(task = self.run.start.task.as_str(), key, reason, "failed to check Consul for a state left by CTS");
         Ok(contents)
     }
+
+    /// Reads the state that an apply has just written to the agent's own Consul. Returns `None` on any doubt, and for a
+    /// state that is encrypted or split into several keys.
+    pub(super) async fn read_applied_key(&self) -> Result<Option<Vec<u8>>, AttemptError> {
+        let Self { run, workspace, access } = *self;
+        let (Some(consul), Some(settings)) = (access.secrets.consul(), access.current_consul()) else {
+            return Ok(None);
+        };
+        let scope = consul.namespace_and_partition();
+        let key = backend::key_in_own_consul(&workspace.state, &workspace.env, &settings, scope, &run.start.task);
+        let (Some(key), Some(previous)) = (key, workspace.record.current().version().cloned()) else { return Ok(None) };
+        let Ok(Some(entry)) = run.wait_for(consul.read_key(&key, TIMEOUT)).await? else { return Ok(None) };
+        let decode = move || {
+            let content = decompress(entry.value, APPLIED_MAX);
+            let state = StateFile::read(&content);
+            let is_current = state.version().is_some_and(|version| version.is_same_or_newer(&previous));
+            (is_current && !state.is_encrypted()).then_some(content)
+        };
+        Ok(spawn_blocking(decode).await.unwrap_or_default())
+    }
+}
+
+/// Returns up to `limit` bytes of a compressed value, or any other value as it is.
+fn decompress(value: Vec<u8>, limit: u64) -> Vec<u8> {
+    let mut decompressed = Vec::new();
+    let is_gzip = flate2::read::GzDecoder::new(&*value).take(limit).read_to_end(&mut decompressed).is_ok();
+    if is_gzip { decompressed } else { value }
 }
 
 async fn read(consul: &Client, key: &str) -> Result<LocationContents, ConsulError> {
@@ -61,7 +91,5 @@ async fn read(consul: &Client, key: &str) -> Result<LocationContents, ConsulErro
         result => result?.map(|entry| entry.value),
     };
     let Some(value) = value else { return Ok(LocationContents::Empty) };
-    let mut decompressed = Vec::new();
-    let is_gzip = flate2::read::GzDecoder::new(&*value).take(DECOMPRESSED_MAX).read_to_end(&mut decompressed).is_ok();
-    Ok(LocationContents::State(StateFile::read(if is_gzip { &decompressed } else { &value }).outline()))
+    Ok(LocationContents::State(StateFile::read(&decompress(value, DECOMPRESSED_MAX)).outline()))
 }

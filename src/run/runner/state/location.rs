@@ -41,7 +41,7 @@ impl StateLocation<'_> {
         {
             record.update(|record| record.applied_version = summary.current);
         }
-        self.store_after(async { self.report_resources(self.read_version().await?).await }).await;
+        self.store_after(async { self.report_resources(self.read_applied_version().await?).await }).await;
     }
 
     /// Records the state version after a step that may have changed it. On failure, the next apply records it.
@@ -113,6 +113,13 @@ impl StateLocation<'_> {
             return Ok(None);
         }
         let content = self.pull().await?;
+        self.record_contents(&content);
+        Ok(Some(content))
+    }
+
+    /// Like [`Self::read_version`] after a successful apply, which needs no Terraform for a state in the agent's Consul.
+    async fn read_applied_version(&self) -> Result<Option<Vec<u8>>, AttemptError> {
+        let Some(content) = self.0.read_applied_key().await? else { return self.read_version().await };
         self.record_contents(&content);
         Ok(Some(content))
     }
