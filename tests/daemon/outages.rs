@@ -111,6 +111,28 @@ fn an_ssh_server_is_checked_at_the_start_and_after_the_first_failed_run() {
 }
 
 #[test]
+fn an_ssh_server_is_checked_once_when_its_runs_stall() {
+    let (sandbox, [ssh_port, web_port]) = (Sandbox::new(), [(); 2].map(|()| free_port()));
+    let (ssh, web) = (device(ssh_port, "SSH-2.0-switch\r\n"), device(web_port, ""));
+    // Without a successful run, an attempt stalls after `warn_behind`.
+    let agent = sandbox.start(&format!(
+        r#"target "switch" {{ check = "127.0.0.1:{ssh_port}" }}
+        target "web" {{ check = "127.0.0.1:{web_port}" }}
+        task {{ name = "t" command = ["sleep", "600"] targets = ["switch", "web"] warn_behind = "10s" }}"#
+    ));
+    let is_stalled = || task(&agent, "t")["stall_warning"].is_string();
+    until("the run stalls", is_stalled);
+    until("the server is checked again", || ssh.load(Ordering::Relaxed) == 2);
+    output_of(&sandbox, &agent, "task cancel t");
+    until("the run has ended", || !is_stalled());
+    output_of(&sandbox, &agent, "task run t");
+    until("the next run stalls", is_stalled);
+    let rounds = web.load(Ordering::Relaxed) + 2;
+    until("two rounds of checks", || web.load(Ordering::Relaxed) >= rounds);
+    assert_eq!(ssh.load(Ordering::Relaxed), 2);
+}
+
+#[test]
 fn a_hung_repeat_is_replaced_by_a_run_that_is_only_listed_as_stalled() {
     let sandbox = Sandbox::new();
     let push = script(&sandbox, "push", "#!/bin/sh\nwhile [ -e hangs ]; do sleep 0.2; done\n");

@@ -42,7 +42,7 @@ pub struct FailedRuns {
 }
 
 impl FailedRuns {
-    /// Records a finished attempt on these targets.
+    /// Records an attempt on these targets that finished or stalled. A stall counts as a failure.
     pub fn record(&mut self, targets: &BTreeSet<String>, epoch: Epoch, has_failed: bool) {
         for target in targets {
             if !has_failed {

@@ -95,6 +95,8 @@ pub struct StartAttempt {
     pub instance_changes: Option<Arc<InstanceChanges>>,
     /// Whether Terraform plans from its state, without reading the resources.
     pub skips_refresh: bool,
+    /// When the attempt counts as failed for the checks of its targets, unless it has finished. `None` for a one-off run.
+    pub suspect_targets_after: Option<Duration>,
     /// If the run has exactly this fingerprint, skip it and return [`Outcome::Unchanged`]. For a drift check, this is
     /// the latest run's fingerprint, so that input changes are not mistaken for drift.
     pub skip_if_fingerprint: Option<Fingerprint>,
@@ -437,6 +439,7 @@ mod tests {
             skip_if_fingerprint: None,
             executor: None,
             executor_options: ExecutorOptions::default(),
+            suspect_targets_after: None,
             trigger_times: None,
             tickets: Vec::new(),
         };

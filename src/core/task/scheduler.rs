@@ -280,6 +280,7 @@ impl Scheduler {
             inputs,
             instance_changes,
             skips_refresh: incremental::skips_refresh(task_state, epoch),
+            suspect_targets_after: (!run.kind.is_one_off()).then(|| task_state.stall_limit_for_executor()),
             skip_if_fingerprint: skip::fingerprint(task_state, &sources.order, self.settings).filter(|_| may_skip),
             executor,
             executor_options: ExecutorOptions::default(),

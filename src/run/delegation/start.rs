@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
@@ -46,6 +47,8 @@ pub(super) struct StartRecord {
     changes: Option<Arc<InstanceChanges>>,
     #[serde(default, skip_serializing_if = "is_default")]
     skips_refresh: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    suspect_targets_after: Option<Duration>,
     #[serde(rename = "unless")]
     skip_if_fingerprint: Option<Fingerprint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,6 +87,7 @@ impl StartRecord {
             exports: start.inputs.exports_outputs,
             changes: start.instance_changes.clone(),
             skips_refresh: start.skips_refresh,
+            suspect_targets_after: start.suspect_targets_after,
             skip_if_fingerprint: start.skip_if_fingerprint,
             workspace: start.workspace.clone(),
             executor_options: start.executor_options.clone(),
@@ -137,6 +141,7 @@ impl StartRecord {
             },
             instance_changes: self.changes,
             skips_refresh: self.skips_refresh,
+            suspect_targets_after: self.suspect_targets_after,
             skip_if_fingerprint: self.skip_if_fingerprint,
             workspace: self.workspace,
             executor: None,

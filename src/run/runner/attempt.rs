@@ -193,11 +193,8 @@ impl<'a> Attempt<'a> {
         if let Some(Some(id)) = revision {
             run.log_message(&format!("revision {id}"));
         }
-        let result = self.journal_and_execute(run, known_fingerprint.is_none() && is_hashed).await;
-        let (outcome, _) = result.outcome.result();
-        if ObstacleKind::Target.blocks(start.kind) && (outcome.is_failure() || outcome == RunResult::Success) {
-            run.processes.failed_runs().record(&start.spec.run.rollout.targets, start.epoch, outcome.is_failure());
-        }
+        let execution = Box::pin(self.journal_and_execute(run, known_fingerprint.is_none() && is_hashed));
+        let result = report_to_target_checks(run, execution).await;
         // A new revision's modules and provider versions are only known after `init`, so hash again.
         let known_fingerprint = if is_hashed && revision == Some(None) {
             Some(Box::pin(hasher.fingerprint()).await)
@@ -281,6 +278,31 @@ impl<'a> Attempt<'a> {
         let Runner { environment, terraform, state, .. } = self.runner;
         InputHasher { run, environment, terraform, state }
     }
+}
+
+/// Awaits an attempt, and tells the checks of its targets whether it stalled, failed or succeeded.
+async fn report_to_target_checks(
+    run: &RunContext<'_>,
+    mut execution: impl Future<Output = AttemptResult> + Unpin,
+) -> AttemptResult {
+    let start = run.start;
+    if !ObstacleKind::Target.blocks(start.kind) {
+        return execution.await;
+    }
+    let record =
+        |has_failed| run.processes.failed_runs().record(&start.spec.run.rollout.targets, start.epoch, has_failed);
+    let limit = start.suspect_targets_after.unwrap_or(Duration::MAX);
+    let result = if let Ok(result) = tokio::time::timeout(limit, &mut execution).await {
+        result
+    } else {
+        record(true);
+        execution.await
+    };
+    let (outcome, _) = result.outcome.result();
+    if outcome.is_failure() || outcome == RunResult::Success {
+        record(outcome.is_failure());
+    }
+    result
 }
 
 /// Work that is ready to start.

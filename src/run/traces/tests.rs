@@ -30,6 +30,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> StartAt
         inputs: Inputs::default(),
         skip_if_fingerprint: None,
         executor_options: quorate_core::task::ExecutorOptions::default(),
+        suspect_targets_after: None,
         trigger_times: asked,
         instance_changes: None,
         skips_refresh: false,

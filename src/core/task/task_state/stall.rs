@@ -31,6 +31,12 @@ impl TaskState {
         }
     }
 
+    /// Returns when an attempt's executor treats it as stalled. That comes first, because the leader interrupts a stalled
+    /// repeat or drift check, and an interruption says nothing about the device.
+    pub(in crate::task) fn stall_limit_for_executor(&self) -> Duration {
+        self.stall_limit().saturating_sub(Duration::from_secs(1))
+    }
+
     /// Records how long the current attempt took to succeed, if it applied all instances.
     pub(in crate::task) fn record_run_time(&mut self, at: Moment) {
         let run = self.run.as_ref().filter(|run| run.kind == RunKind::Apply && incremental::adds_all(self));
