@@ -3,9 +3,11 @@
 //! Output is parsed before it is redacted, because a secret can be any string, including `true` or a word in
 //! Terraform's messages.
 //!
-//! JSON can escape any character, and encoders differ in which ones they escape. Secrets are therefore also searched for
-//! in the unescaped output. Code that later decodes redacted output finds no secret in it.
+//! JSON and URLs can escape any character, and encoders differ in which ones they escape. Secrets are therefore also
+//! searched for in the unescaped output, and in the credentials of `Basic` authentication. Code that later decodes
+//! redacted output finds no secret in it.
 
+mod basic_auth;
 mod unescape;
 
 use std::borrow::Cow;
@@ -18,13 +20,14 @@ use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::REDACTED;
 use serde_json::Value;
 
-use self::unescape::Unescaped;
+use self::unescape::{Escaping, Unescaped};
 
 /// Minimum length of a redacted value. Shorter values match too many words by chance.
 pub(super) const LENGTH_MIN: usize = 4;
 /// Minimum length for a line of a multiline secret to also be redacted on its own.
 const LINE_MIN: usize = 12;
-/// How often output is unescaped. A JSON string may contain JSON, such as an HTTP response in Ansible's result.
+/// How often output is unescaped. A JSON string may contain JSON, such as an HTTP response in Ansible's result, and a
+/// URL another URL.
 const ESCAPE_LEVELS: usize = 4;
 /// The most that truncation leaves of one escaped character: a surrogate pair without its first backslash.
 const PARTIAL_ESCAPE_MAX: usize = r"ud83d\ude00".len();
@@ -86,9 +89,10 @@ impl Mask {
     /// secret.
     pub(super) fn skip_partial_secret<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         let Some(matcher) = &self.0 else { return bytes };
-        let suffix_end = escaped_len(bytes, matcher.max_pattern_len - 1 + PARTIAL_ESCAPE_MAX, ESCAPE_LEVELS);
-        // A secret that starts in the skipped part is skipped entirely.
-        let last_skipped = self.hits(bytes).into_iter().rfind(|hit| hit.start < suffix_end);
+        let suffix_end = partial_secret_len(bytes, matcher.max_pattern_len - 1 + PARTIAL_ESCAPE_MAX, ESCAPE_LEVELS);
+        // A secret that starts in the skipped part is skipped entirely, and so are credentials whose scheme does.
+        let is_cut = |hit: &Range<usize>| hit.start < suffix_end || self.hits(&bytes[suffix_end..hit.end]).is_empty();
+        let last_skipped = self.hits(bytes).into_iter().take_while(is_cut).last();
         &bytes[last_skipped.map_or(0, |hit| hit.end).max(suffix_end)..]
     }
 
@@ -170,7 +174,11 @@ impl SecretMatcher {
     /// Returns the positions of the secrets that are escaped up to `levels` times.
     fn find(&self, bytes: &[u8], levels: usize) -> Vec<Range<usize>> {
         let mut hits: Vec<_> = self.automaton.find_iter(bytes).map(|hit| hit.range()).collect();
-        if let Some(text) = unescape(bytes, levels) {
+        if levels > 0 {
+            let has_secret = |(_, text): &(_, String)| !self.find(text.as_bytes(), levels - 1).is_empty();
+            hits.extend(basic_auth::find(bytes).filter(has_secret).map(|(credentials, _)| credentials));
+        }
+        for text in unescape(bytes, levels) {
             let escaped_hits = self.find(&text.bytes, levels - 1).into_iter();
             hits.extend(escaped_hits.map(|hit| text.source_offset(hit.start)..text.source_offset(hit.end)));
         }
@@ -181,7 +189,8 @@ impl SecretMatcher {
     /// `levels` times, or the length of `bytes` if there is none.
     fn partial_match_start(&self, bytes: &[u8], levels: usize) -> usize {
         let escaped_start = unescape(bytes, levels)
-            .map_or(bytes.len(), |text| text.source_offset(self.partial_match_start(&text.bytes, levels - 1)));
+            .map(|text| text.source_offset(self.partial_match_start(&text.bytes, levels - 1)))
+            .fold(basic_auth::partial_start(bytes), usize::min);
         let earliest_start = bytes.len().saturating_sub(self.max_pattern_len - 1);
         let is_secret_prefix = |suffix: &[u8]| {
             let index = self.patterns.partition_point(|pattern| pattern.as_bytes() < suffix);
@@ -193,16 +202,19 @@ impl SecretMatcher {
     }
 }
 
-fn unescape(bytes: &[u8], levels: usize) -> Option<Unescaped> {
-    if levels == 0 { None } else { Unescaped::new(bytes) }
+/// Returns the output with one level of each kind of escape decoded. The kinds are decoded separately, because a secret
+/// may itself contain what looks like the other kind.
+fn unescape(bytes: &[u8], levels: usize) -> impl Iterator<Item = Unescaped> {
+    let kinds: &[Escaping] = if levels == 0 { &[] } else { &[Escaping::Json, Escaping::Percent] };
+    kinds.iter().filter_map(|kind| Unescaped::new(bytes, *kind))
 }
 
-/// Returns the length of the prefix that has `length` bytes after it is unescaped `levels` times.
-fn escaped_len(bytes: &[u8], length: usize, levels: usize) -> usize {
-    match unescape(bytes, levels) {
-        Some(text) => text.source_offset(escaped_len(&text.bytes, length, levels - 1)),
-        None => length.min(bytes.len()),
-    }
+/// Returns the length of the prefix that has `length` bytes after it is unescaped up to `levels` times, or that may be
+/// the rest of `Basic` credentials.
+fn partial_secret_len(bytes: &[u8], length: usize, levels: usize) -> usize {
+    unescape(bytes, levels)
+        .map(|text| text.source_offset(partial_secret_len(&text.bytes, length, levels - 1)))
+        .fold(length.min(bytes.len()).max(basic_auth::leading_len(bytes)), usize::max)
 }
 
 fn replace(bytes: &[u8], hits: &[Range<usize>]) -> Vec<u8> {
@@ -220,15 +232,22 @@ fn replace(bytes: &[u8], hits: &[Range<usize>]) -> Vec<u8> {
 fn secret_encodings(secret: &str) -> Vec<String> {
     let lines = secret.lines().map(str::trim).filter(|line| line.len() >= LINE_MIN && *line != secret);
     let mut encodings: Vec<String> = lines.map(ToOwned::to_owned).collect();
-    if secret.trim().len() < LENGTH_MIN {
-        return encodings;
+    if secret.trim().len() >= LENGTH_MIN {
+        let hcl = quorate_terraform::hcl::quoted(secret);
+        encodings.extend([secret, secret.trim(), unquoted(&hcl)].map(ToOwned::to_owned));
     }
-    encodings.push(secret.to_owned());
-    encodings.push(secret.trim().to_owned());
-    let hcl = quorate_terraform::hcl::quoted(secret);
-    encodings.push(unquoted(&hcl).to_owned());
+    let in_urls: Vec<String> = encodings.iter().flat_map(|text| after_percent_decoding(text)).collect();
+    encodings.extend(in_urls);
     encodings.retain(|pattern| pattern.len() >= LENGTH_MIN);
     encodings
+}
+
+/// Returns what else decoding a URL or form can make of a secret. A form writes a space as `+`, and some clients leave a
+/// `%` as it is, so that it is decoded with the escapes around it.
+fn after_percent_decoding(secret: &str) -> impl Iterator<Item = String> {
+    let decoded = Unescaped::new(secret.as_bytes(), Escaping::Percent)
+        .filter(|text| text.source_offset(text.bytes.len()) == secret.len());
+    decoded.and_then(|text| String::from_utf8(text.bytes).ok()).into_iter().chain([secret.replace(' ', "+")])
 }
 
 fn unquoted(text: &str) -> &str {
@@ -294,6 +313,63 @@ mod tests {
                 assert!(expected.as_bytes().ends_with(&rest) && rest.starts_with(b"."), "{encoded} {step}");
             }
         }
+    }
+
+    const KEY: &str = "pä+ss w/rd=&😀";
+    /// [`KEY`] as clients write it into a URL or a form.
+    const IN_URLS: [&str; 8] = [
+        "p%C3%A4%2Bss+w%2Frd%3D%26%F0%9F%98%80",
+        "p%c3%a4%2bss+w%2frd%3d%26%f0%9f%98%80",
+        "p%C3%A4%2Bss%20w/rd%3D%26%F0%9F%98%80",
+        "p%C3%A4+ss%20w/rd=&%F0%9F%98%80",
+        "%70%E4%2B%73%73%20w%2Frd%3D%26😀",
+        // In the parameter of a redirect, in a JSON string, and in JSON that a form posts.
+        "p%25C3%25A4%252Bss%2Bw%252Frd%253D%2526%25F0%259F%2598%2580",
+        r"p%C3%A4\u002Bss%20w\/rd=\u0026%F0%9F%98%80",
+        "p%5Cu00e4%2Bss+w%2Frd%3D%26%5Cud83d%5Cude00",
+    ];
+
+    /// Checks that each text is hidden after `prefix`, wherever the output is split or truncated.
+    fn check_everywhere(secret: &str, prefix: &str, texts: &[&str]) {
+        let (mask, padding) = (Mask::new(&[secret.to_owned()]).unwrap(), ".".repeat(60));
+        for text in texts {
+            let message = format!("{prefix}{text}{padding}{prefix}{text}\r\n50% %zz %2");
+            let expected = format!("{prefix}{REDACTED}{padding}{prefix}{REDACTED}\r\n50% %zz %2");
+            assert_eq!(mask.redact_text(&message), expected, "{text}");
+            for step in 1..prefix.len() + text.len() {
+                assert_eq!(redact_in_chunks(&mask, &message, step), expected, "{text} {step}");
+                let rest = mask.redact(mask.skip_partial_secret(&message.as_bytes()[step..]));
+                assert!(expected.as_bytes().ends_with(&rest), "{text} {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_secret_is_hidden_in_every_percent_encoding() {
+        check_everywhere(KEY, "key=", &IN_URLS);
+        check_everywhere("50%41 off", "key=", &["50%2541+off", "50%41%20off"]);
+        check_everywhere(r"a\nb c", "key=", &["a%5Cnb+c", r"a\nb%20c"]);
+        check(&["100%e9ä"], r"100%e9\u00e4", REDACTED);
+        check(&["hunter%"], "hunter", "hunter");
+    }
+
+    #[test]
+    fn basic_credentials_are_hidden_only_if_they_contain_a_secret() {
+        let encode = |bytes: &[u8]| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes);
+        let secret = "pä???>>> wd";
+        for user in ["", "a", "a-rather-long-user-name@example.com"] {
+            let latin_1: Vec<u8> = format!("{user}:{secret}").chars().map(|it| u8::try_from(it).unwrap()).collect();
+            let form = format!("{user}:p%C3%A4%3F%3F%3F%3E%3E%3E+wd");
+            for text in [format!("{user}:{secret}").as_bytes(), &latin_1, form.as_bytes()].map(encode) {
+                let escaped = text.replace('/', r"\/").replace('+', r"\u002B").replace('=', r"\u003d");
+                let in_url = text.replace('/', "%2F").replace('+', "%2B").replace('=', "%3D");
+                for prefix in ["> Authorization: Basic ", "basic  ", "BASIC%20", "auth=Basic+"] {
+                    check_everywhere(secret, prefix, &[&text, text.trim_end_matches('='), &escaped, &in_url]);
+                }
+            }
+        }
+        let public = format!("Basic {}, Basic realm=\"x\", basic usage", encode(b"guest:guest"));
+        check(&[secret], &public, &public);
     }
 
     fn redact_in_chunks(mask: &Mask, message: &str, step: usize) -> String {
