@@ -10,7 +10,7 @@ use quorate_terraform::settings;
 use serde_json::Value;
 
 use super::object_context::ObjectContext;
-use super::task_object::{from_object, to_object};
+use super::task_object::{from_object, to_object, to_unredacted_object};
 use super::{Overrides, load_text};
 
 /// A directory that does not exist, so that no input can read a file.
@@ -45,7 +45,9 @@ pub fn task_object(bytes: &[u8]) -> bool {
     };
     let Ok(object) = serde_json::from_slice::<Value>(bytes) else { return false };
     let Ok(spec) = from_object(&object, &context) else { return false };
-    let serialized = to_object(&spec, &context);
+    // The redacted object is no definition, so it only must not panic.
+    to_object(&spec, &context);
+    let serialized = to_unredacted_object(&spec, &context);
     if let Err(error) = from_object(&serialized, &context) {
         panic!("an accepted input does not round-trip: {error}: {serialized}");
     }
