@@ -19,8 +19,10 @@ consul {
   }
 }
 
+# See docs/devices.md#react-quickly.
 buffer_period {
-  enabled = false
+  min = "250ms"
+  max = "1s"
 }
 
 task {
