@@ -17,18 +17,27 @@ inventory "jobs" {
   nomad {}
 }
 
+# See docs/devices.md#react-quickly.
 buffer_period {
-  enabled = false
+  min = "250ms"
+  max = "1s"
 }
 
 # An agent that cannot connect to HAProxy leaves the task to one that can.
 target "haproxy" {
-  check = "127.0.0.80:9999"
+  check        = "127.0.0.80:80"
+  min_interval = "1s"
 }
 
 task {
-  name    = "balancer"
-  command = ["./set_servers.py", "127.0.0.80:9999", "web", "--tag-key=web/active-color"]
+  name = "balancer"
+
+  # Here HAProxy is on the agents' machine, with deploy/haproxy/quorate-haproxy on the PATH. For another machine, replace
+  # the second line with the `ssh` command of docs/haproxy.md.
+  command = [
+    "./filter-by-tag", "web/active-color",
+    "quorate-haproxy", "--directory=backends", "--socket=haproxy.sock", "web",
+  ]
   targets = ["haproxy"]
   timeout = "1m"
 
@@ -36,9 +45,9 @@ task {
   min_instances = 2
   guard_mode    = "keep"
 
-  # HAProxy forgets these servers when it restarts or reloads.
+  # Deletes the removed servers whose connections have closed, and reverts manual changes.
   drift {
-    every  = "10s"
+    every  = "1m"
     action = "correct"
   }
 

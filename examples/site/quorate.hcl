@@ -13,16 +13,19 @@ high_availability {
 
 consul {}
 
-# The targets limit the runs, so no change needs to wait in a buffer period.
+# The targets limit the runs, so the buffer period can be short. See docs/devices.md#react-quickly.
 buffer_period {
-  enabled = false
+  min = "250ms"
+  max = "1s"
 }
 
 target "nftables" {
   min_interval = "2s"
 }
 
-target "haproxy" {}
+target "haproxy" {
+  min_interval = "1s"
+}
 
 target "dnsmasq" {}
 
@@ -42,6 +45,9 @@ task {
   module  = "./balancer"
   targets = ["haproxy"]
   after   = ["firewall"]
+
+  # A brief failure of all health checks must not empty the pool.
+  min_instances = 1
 
   # The load balancer carries the traffic, so a DNS failure must not delay the removal of a dead instance.
   remove_within = "5s"

@@ -1,19 +1,16 @@
-# Configures the instances as HAProxy backend servers.
+# Configures the instances as HAProxy backend servers, with deploy/haproxy/quorate-haproxy on the PATH.
+# $SITE is the directory that has HAProxy's files.
 
 variable "services" {
   type = map(object({ id = string, address = string, port = number }))
 }
 
-locals {
-  servers = sort([for server in var.services : "${cidrhost("${server.address}/32", 0)}:${server.port}"])
-}
-
 resource "terraform_data" "servers" {
-  triggers_replace = local.servers
+  triggers_replace = var.services
 
   provisioner "local-exec" {
-    interpreter = ["python3", "${path.module}/set_servers.py"]
-    command     = jsonencode(local.servers)
+    command     = "printenv INPUTS | quorate-haproxy --directory \"$SITE/backends\" --socket \"$SITE/haproxy.sock\" web"
+    environment = { INPUTS = jsonencode({ services = var.services }) }
   }
 }
 

@@ -1,4 +1,5 @@
-# Publishes the balancer as www.site.test, and each instance under its ID.
+# Publishes the balancer as www.site.test, and each instance under its ID. It skips an instance that has no IP address,
+# or whose ID is not a DNS label.
 
 variable "services" {
   type = map(object({ id = string, address = string, port = number }))
@@ -11,7 +12,10 @@ variable "outputs" {
 locals {
   hosts = concat(
     ["${var.outputs.balancer.address} www.site.test"],
-    [for server in var.services : "${server.address} ${server.id}.site.test"],
+    [
+      for server in var.services : "${server.address} ${server.id}.site.test"
+      if can(cidrhost("${server.address}/32", 0)) && can(regex("^[0-9A-Za-z-]+$", server.id))
+    ],
   )
 }
 

@@ -1,4 +1,4 @@
-"""The datacenters, the Nomad cluster and the agents of the example."""
+"""The datacenters, the Nomad cluster and the agents of examples/pools."""
 
 import json
 import os
@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from lib import nomad
+from lib.example_balancer import install_script, start_balancer
 from lib.isolated import REPO, WORK, fail, isolate, run, start, wait_until
 
 AGENTS = (1, 2, 3)
 
 
 def enter() -> None:
-    """Moves into new namespaces and into a copy of this directory, and starts HAProxy."""
+    """Moves into new namespaces and into a copy of the example, and starts HAProxy."""
     for tool, package in (("nft", "nftables"), ("haproxy", "haproxy")):
         if not shutil.which(tool):
             fail(f"the example needs {tool}: install the package {package}")
@@ -28,7 +29,8 @@ def enter() -> None:
     os.chdir(work)
     for name in [it for it in os.environ if it.startswith(("CONSUL_", "NOMAD_"))]:
         del os.environ[name]
-    start(work, "haproxy", "-db", "-f", "haproxy.cfg")
+    install_script(work)
+    start_balancer(work)
 
 
 def http(url: str, put: str | None = None) -> Any:

@@ -1,28 +1,32 @@
-"""The devices, instances, agents and clients of the site, for `run` and for scripts/bench/site."""
+"""The devices, instances, agents and clients of examples/site, for its `run` and for scripts/bench/site."""
 
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import threading
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from balancer.set_servers import servers as in_balancer
-from dns.set_hosts import resolve
-from lib.isolated import REPO, fail, isolate, run, start, wait_until
+from .example_balancer import enabled_servers as in_balancer
+from .example_balancer import install_script, start_balancer
+from .harness import until
+from .isolated import REPO, fail, isolate, run, start, wait_until
 
 CONSUL = "http://127.0.0.1:8500/v1"
 BALANCER = "http://127.0.0.80/"
 AGENTS = (1, 2, 3)
+# Queries dnsmasq with the same code as the module.
+resolve: Callable[[str], str | None] = runpy.run_path(str(REPO / "examples/site/dns/set_hosts.py"))["resolve"]
 
 
 def http(url: str, method: str = "GET", body: object = None) -> Any:
@@ -38,7 +42,19 @@ def in_firewall() -> set[str]:
 
 class Hello(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 7\r\n\r\n"hello"')
+        if self.path == "/stream":
+            self.stream()
+        else:
+            self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 7\r\n\r\n"hello"')
+
+    def stream(self) -> None:
+        """Sends the time ten times a second, until the connection is closed."""
+        host, port = self.connection.getsockname()
+        with suppress(OSError):
+            self.wfile.write(f"HTTP/1.0 200 OK\r\nInstance: {host}:{port}\r\n\r\n".encode())
+            while True:
+                self.wfile.write(f"{time.monotonic()}\n".encode())
+                time.sleep(0.1)
 
 
 class Instance:
@@ -79,8 +95,31 @@ def is_served() -> bool:
         return False
 
 
+def open_stream(instance: Instance) -> HTTPResponse:
+    """Requests streams from the balancer until this instance serves one."""
+
+    def request() -> HTTPResponse | None:
+        response: HTTPResponse = urllib.request.urlopen(f"{BALANCER}stream", timeout=30)
+        if response.headers["Instance"] == instance.address:
+            return response
+        response.close()
+        return None
+
+    return until(f"{instance.id} serves a stream", request, ignore=())
+
+
+def continues(stream: HTTPResponse) -> bool:
+    """Whether the stream still delivers what its instance sends from now on."""
+    # A firewall that rejects the acknowledgments breaks the connection only after the next line.
+    later = time.monotonic() + 1
+    try:
+        return any(float(line) > later for line in stream)
+    except (OSError, HTTPException):
+        return False
+
+
 class Site:
-    """A copy of this directory with running devices, in a network namespace of its own."""
+    """A copy of the example with running devices, in a network namespace of its own."""
 
     def __init__(self) -> None:
         for tool, package in (("nft", "nftables"), ("haproxy", "haproxy"), ("dnsmasq", "dnsmasq-base")):
@@ -93,15 +132,18 @@ class Site:
         self.instances: list[Instance] = []
         self.agents: dict[int, subprocess.Popen[bytes]] = {}
         run("nft", "-f", "firewall.nft")
-        self.balancer = self.start_balancer()
+        install_script(work)
+        self.balancer = start_balancer(work)
         local = ("--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/test/", "--log-facility=-")
         files = (f"--addn-hosts={work}/hosts", f"--pid-file={work}/dnsmasq.pid")
         self.name_server = start(work, "dnsmasq", "-k", *local, *files)
         start(work, "consul", "agent", "-dev", "-log-level=warn", "-hcl=disable_update_check=true")
         wait_until("Consul and HAProxy are up", lambda: http(f"{CONSUL}/status/leader") and not in_balancer())
 
-    def start_balancer(self) -> subprocess.Popen[bytes]:
-        return start(self.work, "haproxy", "-db", "-f", "haproxy.cfg")
+    def restart_balancer(self) -> None:
+        self.balancer.terminate()
+        self.balancer.wait()
+        self.balancer = start_balancer(self.work)
 
     def start_instance(self, number: int, port: int = 8080) -> Instance:
         self.instances.append(Instance(number, port))

@@ -12,9 +12,10 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+from lib.example_balancer import enabled_servers as servers
 from lib.isolated import check, wait_until
-from sites import Cluster, Datacenter, Instance, Nomad, enter
-from traffic import Traffic, clients, servers
+from lib.pools.sites import Cluster, Datacenter, Instance, Nomad, enter
+from lib.pools.traffic import Traffic, clients
 
 TIMED_OUT = 11
 
@@ -95,7 +96,11 @@ def main() -> None:
         check(all({remote.address, job} <= it for it in traffic.pools), "ams and Nomad never left the pool")
         wait_until("nothing is stale", lambda: "stale" not in cluster.cli("status").stdout)
 
-        print("5. The key switches all sites to green")
+        print("5. A mistyped color changes nothing, and then the key switches all sites to green")
+        fra.set_color("gren")
+        error = "no instance has the tag 'gren'"
+        wait_until("the run fails", lambda: error in cluster.cli("task logs", "balancer").stdout)
+        check_pool(traffic, canary, local.address, remote.address, unseen.address, job)
         fra.set_color("green")
         task_wait(cluster)
         check_pool(traffic, canary, *green)

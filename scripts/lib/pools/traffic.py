@@ -7,9 +7,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 
-from set_servers import Backend
-
-servers = Backend("127.0.0.80:9999", "web").servers
+from lib.example_balancer import enabled_servers
 
 
 @dataclass
@@ -22,7 +20,7 @@ class Traffic:
 
     def request(self) -> None:
         try:
-            self.pools.append(servers())
+            self.pools.append(enabled_servers())
             with closing(HTTPConnection("127.0.0.80", timeout=60)) as connection:
                 connection.request("GET", "/")
                 response = connection.getresponse()

@@ -1,1 +1,0 @@
-"""`testbed.py` reads the servers of HAProxy with the same code as the module."""

@@ -1,1 +1,0 @@
-"""`testbed.py` queries dnsmasq with the same code as the module."""

@@ -1,0 +1,1 @@
+"""The steps, sites and clients of examples/pools/run."""
