@@ -75,6 +75,10 @@ prepare() {
         tools named:bind9 dig:bind9-dnsutils nsupdate:bind9-dnsutils jq
     fi
     lacks python3 || skip_python_launcher
+    if is_wanted /usr/bin/python3; then
+        # The hosts of a test have only the system's programs.
+        tools /usr/bin/python3:python3 /usr/bin/ssh:openssh-client
+    fi
     if ! command -v terraform >/dev/null 2>&1 && ! command -v tofu >/dev/null 2>&1; then
         say "fetching OpenTofu"
         local dir
@@ -96,7 +100,7 @@ prepare() {
     ! is_wanted helm || scripts/fetch/helm >/dev/null 2>&1 || missing+=(helm)
     ! is_wanted kubernetes-validate || scripts/fetch/kubernetes-validate >/dev/null 2>&1 || missing+=(kubernetes-validate)
     local package
-    for package in actionlint biome docker-compose lychee mdbook nomad vault opentofu \
+    for package in actionlint biome docker-compose lychee mdbook nomad openssh vault opentofu \
         terraform-provider-archive terraform-provider-consul terraform-provider-dns terraform-provider-local terraform-provider-null; do
         ! is_wanted "$package" || scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done

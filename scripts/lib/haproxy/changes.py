@@ -1,0 +1,125 @@
+"""Rollouts, reloads and unusual instances, under traffic."""
+
+import fcntl
+import os
+import re
+from pathlib import Path
+
+from ..harness import Block, until
+from ..isolated import check, run, wait_until
+from .master import LIMIT
+from .site import BACKEND_FILE, CONSUL, Instance, Site, task_wait
+from .traffic import Stream, connect, no_failed_request, sample, send
+
+
+def reload_haproxy(site: Site) -> None:
+    stream = Stream()
+    with no_failed_request("in a reload, and in another one while the cluster is paused", reloads=2):
+        site.reload()
+        site.check_serves("right after a reload")
+        run("quorate", "pause")
+        site.reload()
+        site.check_serves("after a reload while the cluster is paused")
+        run("quorate", "resume")
+        site.add(Instance(4))
+    check(stream.continues(), "a stream continues in the old worker, which does not disturb a change")
+    stream.close()
+
+
+def register_unusual_instances(site: Site) -> None:
+    unusable: dict[str, Block] = {
+        "named": {"Address": "app.example.com", "Port": 8080},
+        "portless": {"Address": "10.0.1.99"},
+    }
+    with no_failed_request("with a host name, a missing port and unusual IDs"):
+        for name, fields in unusable.items():
+            CONSUL.expect("PUT", "/v1/agent/service/register", {"Name": "web", "ID": name} | fields)
+            task_wait("-added", name)
+        site.add(Instance(5, "web"))
+        site.add(Instance(6, "team/web-6"))
+        for instance in site.instances[:3]:
+            site.retire(instance)
+    log = run("quorate", "task", "logs", "lb")
+    check(all(f"warning: skipped instance '{name}" in log for name in unusable), "the log lists skipped instances", log)
+    site.reload()
+    site.check_serves("after the next reload")
+    for name in unusable:
+        CONSUL.expect("PUT", f"/v1/agent/service/deregister/{name}")
+    task_wait()
+
+
+def use_options_and_cookies(site: Site) -> None:
+    """The operator appends lines, so they are below the servers."""
+    source = "10.0.0.6"
+    site.balancer.run(f"ip address add {source}/24 dev eth0")
+    with site.path(BACKEND_FILE).open("a") as file:
+        file.write(
+            f"    default-server source {source}\n    cookie SERVER insert dynamic\n    dynamic-cookie-key test\n"
+        )
+    site.reload()
+    added = Instance(7)
+    site.add(added)
+    responses = (send(connect()) for _ in range(30))
+    headers = next(response.headers for response in responses if response.headers["Instance"] == added.address)
+    cookie = headers.get("Set-Cookie", "").partition(";")[0]
+    for when in ("at once", "after a reload"):
+        check(sample(Cookie=cookie) == {added.address}, f"an added server has its cookie {when}", cookie)
+        check(sample("Peer", Cookie=cookie) == {source}, f"it has the default-server options {when}")
+        site.reload()
+
+
+def remove_streaming_server(site: Site) -> None:
+    stream = Stream()
+    [streaming] = (instance for instance in site.instances if instance.address == stream.instance)
+    with no_failed_request("while a client streams from a removed server"):
+        site.remove(streaming)
+        site.add(Instance(8))
+        site.check_serves("beside the stream")
+        streaming.register()
+        site.add(streaming)
+        site.check_serves("after the streaming instance returns")
+        site.remove(streaming)
+    check(stream.continues(), "the stream continues through these changes")
+    stream.close()
+    streaming.die()
+
+    def is_deleted() -> bool:
+        run("quorate", "task", "run", "-auto-approve", "lb")
+        return streaming.address not in site.master.statistics()
+
+    wait_until("a later run deletes the server", is_deleted, LIMIT)
+
+
+def add_and_kill_leader(site: Site, number: int) -> Instance:
+    """Holds the script's lock, so that the leader dies in the middle of the run that adds the instance."""
+    wait_until("the first agent leads", lambda: site.api.get("/status/cluster")["leader"] == "a1", LIMIT)
+    with site.path(BACKEND_FILE).open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        waiter = rf"-> FLOCK .*:{os.fstat(file.fileno()).st_ino} "
+        instance = Instance(number)
+        until("the script waits for the lock", lambda: re.search(waiter, Path("/proc/locks").read_text()), limit=LIMIT)
+        site.agents.pop(0).run("systemctl kill quorate")
+    return instance
+
+
+def roll_out_and_kill_leader(site: Site) -> None:
+    worker = site.master.worker()
+    with no_failed_request("in a rollout with a killed leader"):
+        for number, old in enumerate(site.instances.copy(), 21):
+            new = add_and_kill_leader(site, number) if number == 22 else Instance(number)
+            site.add(new)
+            site.retire(old)
+    check(site.api.get("/status/cluster")["leader"] != "a1", "another agent finished the rollout")
+    check(site.master.worker() == worker, "HAProxy was not reloaded")
+    site.check_serves("after the rollout")
+
+
+def lose_consul_and_agents(site: Site) -> None:
+    with no_failed_request("in a reload while Consul is down", reloads=1):
+        site.consul.kill()
+        site.reload()
+        site.check_serves("without Consul")
+    for host in site.agents:
+        host.run("systemctl kill quorate")
+    site.restart()
+    site.check_serves("after a restart with no agent running")
