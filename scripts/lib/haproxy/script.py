@@ -216,8 +216,10 @@ class ScriptChecks:
         }.items():
             self.reset(existing + lines)
             result = call(pool_of(2, 3))
-            holds = result.status == 1 and message in result.errors and set(self.master.pool()) == saved() == names(2)
+            holds = result.status == 1 and message in result.errors and set(self.master.pool()) == names(2)
             check(holds, f'script: "{message}" fails the run, but not the removal', result)
+            self.master.reload(self.signal_reload)
+            check(set(self.master.pool()) == names(2, 3), "script: a reload adds the rejected server", saved())
         # HAProxy accepts this line only in a backend without servers.
         self.reset(b"    default-server track missing/server\n")
         check(call(pool_of(1)).status == 1, "script: a server that would stop HAProxy's next start is rejected")
