@@ -166,8 +166,8 @@ impl Hold {
         let push = self.command.strip_suffix(&format!(" && {}", dismiss_command(task)))?;
         let advice = format!(
             "The leader does not push it, because the backend no longer has the version that the apply started from. \
-             Compare both states. If the apply itself wrote that version, as a long one does, run `{push}` on that agent. \
-             Otherwise that would undo another change: find the resources that only the file has, and {ORPHAN_ADVICE}"
+             Someone may have changed the state, so compare both. Only if the apply itself wrote that version, run `{push}` on \
+             that agent. Otherwise that would undo the change: find the resources that only the file has, and {ORPHAN_ADVICE}"
         );
         self.with_advice(task, &advice)
     }
@@ -187,9 +187,10 @@ impl Hold {
     pub fn for_removed_task(&self, task: &str) -> Self {
         let Some(description) = self.text.strip_suffix(PUSH_ADVICE) else { return self.clone() };
         let text = format!(
-            "{description}The leader does not push it, because there is no task '{task}'. Dismissing alone gives up \
-             the file, so the resources that only it has would be created twice. Fix the backend, log in to that agent, \
-             and compare the file with the backend's state: the push undoes any later change"
+            "{description}The leader does not push it, because there is no task '{task}'. Fix the backend, and restore that \
+             task until the leader has pushed the file. Or push it yourself on that agent, with the task's Terraform and the \
+             backend's credentials, such as CONSUL_HTTP_TOKEN. Compare both states first, because that push undoes any later \
+             change. Do not only dismiss the hold: the resources that only the file has would be created twice"
         );
         Self { text, ..self.clone() }
     }
