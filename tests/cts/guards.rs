@@ -302,6 +302,7 @@ fn a_guard_keeps_its_instances_after_a_harmless_edit_and_after_a_rollback() {
     until("the guard blocks", || guard(&site).contains("its revision differs from the applied one"));
     let rollback = site.command(0, &["task", "rollback", "-auto-approve", "t"]);
     assert!(rollback.status.success(), "{rollback:?}");
+    assert!(String::from_utf8_lossy(&rollback.stderr).contains("missing instances stay on the device"), "{rollback:?}");
     add(4);
     site.end();
 }

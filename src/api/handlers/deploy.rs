@@ -11,6 +11,7 @@ use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deplo
 use quorate_core::definition::TaskSpec;
 use quorate_core::registry::{Source, TaskDirectory, module_directory};
 use quorate_core::revision::{Digest, FILES_SIZE_MAX, Package, PackedModule, RevisionId};
+use quorate_core::task::ObstacleKind;
 use quorate_terraform::revision::list_archive;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -196,6 +197,7 @@ async fn deployment_response(
     let chain_warnings = rollout::warnings(&new_revision.spec, context.tasks);
     warnings.retain(|text| !chain_warnings.contains(text));
     warnings.extend(chain_warnings);
+    warnings.extend(guard_warning(context, &new_revision.spec));
     let body = DeploymentBody {
         request_id: call.id(),
         task: new_revision.spec.name.to_string(),
@@ -217,6 +219,15 @@ async fn deployment_response(
         warnings,
     };
     Ok(respond(call, &deployment, &body))
+}
+
+/// Returns a warning if the task's guard has tripped. The plan has only the listed instances, so it shows the others as removed.
+fn guard_warning(context: &LeaderContext<'_>, spec: &TaskSpec) -> Option<String> {
+    let obstacles = &context.tasks.tasks.get(&spec.name)?.obstacles;
+    let has_tripped = obstacles.iter().any(|it| it.kind == ObstacleKind::Guard && it.command().is_some());
+    let text = "its guard has tripped, and this change does not override it. While the guard trips, the missing instances \
+                stay on the device, even if the plan removes them";
+    has_tripped.then(|| text.to_owned())
 }
 
 /// Returns the API outcome, and the reason why the revision is not applied.
