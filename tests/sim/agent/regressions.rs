@@ -40,11 +40,11 @@ const BUGS: &[Bug] = &[
         disabled_rule: Some(Rule::LateSuccess),
         coverage: Script("src/core/registry/tests/adoption.rs", "a task block waits for the module that belongs to it"),
     },
-    // An agent that had lost its vote returned, and its unedited files recreated a deleted task.
+    // A leader that had not reported its files seemed to have another agent's edit, and recreated a deleted task from its own.
     Bug {
         seeds: &[("agent-revisions-replaced", 1_798_946_383_000_017)],
         disabled_rule: None,
-        coverage: Script("tests/sim/agent/stories.rs", "a removed leader returns with its disk"),
+        coverage: Script("tests/sim/agent/stories.rs", "an edit that an unreported leader lacks"),
     },
     // A plan combined the task block from before a reload with the module from after it.
     Bug {

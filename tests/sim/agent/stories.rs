@@ -4,7 +4,7 @@
 use quorate_core::coordinator::{DeployOptions, Request};
 use quorate_core::hold::HoldChange;
 use quorate_core::registry::Source;
-use quorate_core::rules::Rules;
+use quorate_core::rules::{Rule, Rules};
 
 use super::host::Host;
 use super::revisions::{SENT, SiteFiles};
@@ -15,7 +15,7 @@ use crate::leadership::facts::Violation;
 
 use self::Step::{
     ChecksOut, Deletes, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, LosesVote, Rebuilds, RegainsVote, Restores,
-    Resumes, RollsBack, Runs, Saves, Stops, TakesFiles, TakesSnapshot,
+    Resumes, RollsBack, Runs, Saves, StartsBeforeCommit, Stops, TakesFiles, TakesSnapshot,
 };
 
 /// The orders in which an operator can update three agents.
@@ -36,6 +36,8 @@ pub(super) enum Step {
     Dies(usize),
     /// The agent's machine is gone, and the agent loses its vote.
     IsRemoved(usize),
+    /// The agent starts with the first files, and its disk gets the second ones before it can report.
+    StartsBeforeCommit(usize, u64, u64),
     /// An operator removes the dead agent, which keeps its disk.
     LosesVote(usize),
     /// The cluster gives the agent its vote again.
@@ -63,7 +65,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let roll = |files| restart(&order, files);
     let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
-    let comeback = |files| vec![Dies(1), Gets(2, files), Gets(3, files), LosesVote(1), Gets(1, 1), RegainsVote(1)];
+    let unreported =
+        vec![Dies(1), Gets(2, 2), Gets(3, 2), StartsBeforeCommit(1, 2, 1), Deletes, Gets(2, 1), Gets(3, 1)];
     let commit = each(|it| vec![ChecksOut(it, 2)]);
     let restore = vec![LosesAll, Restores, Resumes];
     let without_task = [each(|it| vec![ChecksOut(it, 0)]), vec![LosesAll, Saves, ChecksOut(1, 1)]].concat();
@@ -86,8 +89,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("new machines first", each(|it| vec![Gets(it + 3, 2), IsRemoved(it)]), 2),
         ("old machines first", each(|it| vec![IsRemoved(it), Gets(it + 3, 2)]), 2),
         ("a long dead agent returns", [vec![Dies(1)], long_dead, vec![Dies(2), Dies(3)], returns].concat(), 4),
-        ("a removed leader returns with its disk", comeback(2), 2),
-        ("the same, after the task was removed", comeback(0), 0),
+        ("an edit that an unreported leader lacks", unreported.clone(), 0),
+        ("the same, then a reload", [unreported, vec![Gets(1, 1)]].concat(), 1),
         ("the leader removes the task and dies", vec![Gets(1, 0), Dies(1)], 0),
         ("files that are newer than the snapshot", newer.clone(), 2),
         ("the files after a restore", [newer.clone(), vec![Gets(1, 2), TakesFiles, TakesSnapshot]].concat(), 2),
@@ -109,7 +112,10 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
 
 /// Runs one story in a cluster whose agents all start with edition 1.
 pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, tracing: bool) -> Result<(), Violation> {
-    let mut world = world_after(steps, rules, seed, tracing)?;
+    expect_applied(world_after(steps, rules, seed, tracing)?, expected)
+}
+
+fn expect_applied(mut world: World, expected: u64) -> Result<(), Violation> {
     world.run_until(world.now + 8 * SECOND)?;
     let exists = world.leader().map(|leader| world.stored_registry(leader).has(SITE));
     let found = exists.and_then(|exists| if exists { world.site.applied } else { Some(SiteFiles::of(0)) });
@@ -120,8 +126,11 @@ pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, traci
 }
 
 fn world_after(steps: &[Step], rules: Rules, seed: u64, tracing: bool) -> Result<World, Violation> {
-    let mut world = World::new(Scenario::STORIES, rules, seed, tracing);
-    (1..=3).for_each(|agent| world.apply_step(Gets(agent, 1)));
+    apply_steps(World::new(Scenario::STORIES, rules, seed, tracing), steps)
+}
+
+fn apply_steps(mut world: World, steps: &[Step]) -> Result<World, Violation> {
+    (1..=world.scenario.agents).for_each(|agent| world.apply_step(Gets(agent, 1)));
     world.wait_until_stable()?;
     for step in steps {
         world.apply_step(*step);
@@ -133,6 +142,20 @@ fn world_after(steps: &[Step], rules: Rules, seed: u64, tracing: bool) -> Result
         world.wait_until_stable()?;
     }
     Ok(world)
+}
+
+/// With a third agent, the next report of that agent would hide the fault.
+#[test]
+fn the_unedited_files_of_a_removed_leader_have_no_effect_when_it_returns() {
+    for files in [0, 2] {
+        let steps = [Dies(1), Gets(2, files), LosesVote(1), Gets(1, 1), RegainsVote(1)];
+        let play = |rules| {
+            let world = World::new(Scenario { agents: 2, ..Scenario::STORIES }, rules, 1, false);
+            expect_applied(apply_steps(world, &steps)?, files)
+        };
+        assert_eq!(play(Rules::default()), Ok(()));
+        assert_eq!(play(Rules::without(Rule::LostVoteEndsReports)).map_err(|it| it.invariant), Err("story"));
+    }
 }
 
 #[test]
@@ -195,6 +218,10 @@ impl World {
             }
             Edits(agent, module) => self.write_files(agent - 1, SiteFiles { module, ..self.hosts[agent - 1].site }),
             ChecksOut(agent, files) => self.write_files(agent - 1, SiteFiles::of(files)),
+            StartsBeforeCommit(agent, loaded, on_disk) => {
+                self.apply_step(Gets(agent, loaded));
+                self.apply_step(ChecksOut(agent, on_disk));
+            }
             Runs => {
                 self.send_request(
                     leader.unwrap(),

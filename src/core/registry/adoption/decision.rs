@@ -56,7 +56,8 @@ impl AdoptionContext<'_> {
         let pending_changes = &self.task.record.pending_changes;
         let agents = &self.leader.agents;
         if pending_changes.is_due(agents) {
-            self.check_loaded().map_or_else(Decision::Ignore, |()| self.decide_for_leader_only())
+            let check = self.check_loaded().and_then(|()| self.check_recorded());
+            check.map_or_else(Decision::Ignore, |()| self.decide_for_leader_only())
         } else if let Some(missing) = pending_changes.waits_for(agent, agents) {
             Decision::Wait(missing)
         } else if pending_changes.is_in_effect(pending_changes.files_of(agent)) {
@@ -69,6 +70,14 @@ impl AdoptionContext<'_> {
     /// Checks that the module on the leader's disk belongs to the loaded configuration.
     pub(in crate::registry) fn check_loaded(&self) -> Result<(), IgnoreReason> {
         if self.registry.needs_reload(self.name) { Err(IgnoreReason::NeedsReload) } else { Ok(()) }
+    }
+
+    /// Checks that the leader has loaded the definition that is recorded for it. Files that need a reload are not recorded,
+    /// and a deletion ends that need, because a deleted task has no module.
+    fn check_recorded(&self) -> Result<(), IgnoreReason> {
+        let recorded = self.task.record.pending_changes.files_of(&self.leader.agents.leader);
+        let is_loaded = recorded.definition == self.registry.local_config.digest(self.name);
+        if is_loaded { Ok(()) } else { Err(IgnoreReason::NeedsReload) }
     }
 
     /// Checks that a cluster's first leader may create the task: its files define the task, and no earlier files did.
