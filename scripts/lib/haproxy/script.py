@@ -220,10 +220,13 @@ class ScriptChecks:
             check(holds, f'script: "{message}" fails the run, but not the removal', result)
             self.master.reload(self.signal_reload)
             check(set(self.master.pool()) == names(2, 3), "script: a reload adds the rejected server", saved())
-        # HAProxy accepts this line only in a backend without servers.
-        self.reset(b"    default-server track missing/server\n")
-        check(call(pool_of(1)).status == 1, "script: a server that would stop HAProxy's next start is rejected")
-        run("haproxy", "-c", *self.files)
+        # A running HAProxy loads no file, so only a reload can add the first server that needs a certificate.
+        pem = HOME / "client.pem"
+        run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=lb", "-keyout", pem, "-out", pem)
+        self.reset(f"    default-server ssl verify none crt {pem}\n".encode())
+        check(call(pool_of(1)).status == 1, "script: a certificate that is not loaded fails the run")
+        self.master.reload(self.signal_reload)
+        self.expect("it adds servers with that certificate after a reload", call(pool_of(1, 2)), names(1, 2))
 
     def repair_servers(self) -> None:
         self.reset(b"    default-server check\n")
