@@ -3,10 +3,12 @@
 import fcntl
 import os
 import re
+import subprocess
 from pathlib import Path
 
 from ..harness import Block, until
 from ..isolated import check, run, wait_until
+from ..readme import execute, sections
 from .master import LIMIT
 from .site import BACKEND_FILE, CONSUL, Instance, Site, task_wait
 from .traffic import Stream, connect, no_failed_request, sample, send
@@ -46,6 +48,20 @@ def register_unusual_instances(site: Site) -> None:
     for name in unusable:
         CONSUL.expect("PUT", f"/v1/agent/service/deregister/{name}")
     task_wait()
+
+
+def set_up_again(site: Site, page: str) -> None:
+    """An operator repeats the page's commands, first with a configuration that already has the backend."""
+    [commands] = sections(page, "sh")["Set up HAProxy's machine"]
+    config, worker = Path("haproxy.cfg").read_text(), site.master.worker()
+    Path("haproxy.cfg").write_text(f"{config}backend web\n")
+    status = subprocess.run(["bash", "-ec", commands], capture_output=True, check=False).returncode
+    is_unchanged = site.master.worker() == worker and site.path("/etc/haproxy/haproxy.cfg").read_text() == config
+    check(status != 0 and is_unchanged, "the commands change nothing if the configuration is invalid", status)
+    Path("haproxy.cfg").write_text(config)
+    execute(commands)
+    until("HAProxy has restarted", lambda: site.master.worker() != worker, limit=LIMIT)
+    site.check_serves("after the commands were repeated")
 
 
 def use_options_and_cookies(site: Site) -> None:
