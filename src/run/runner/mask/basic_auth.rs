@@ -37,7 +37,8 @@ pub(super) fn partial_start(bytes: &[u8]) -> usize {
 pub(super) fn leading_len(bytes: &[u8]) -> usize {
     let word_end = credentials_at(bytes, 0).end;
     let is_scheme_suffix = SCHEME.ends_with(&bytes[..word_end.min(SCHEME.len() + 1)].to_ascii_lowercase());
-    if is_scheme_suffix { credentials_at(bytes, word_end).end } else { word_end }.min(HEADER_MAX)
+    let length = if is_scheme_suffix { credentials_at(bytes, word_end).end } else { word_end };
+    if length <= HEADER_MAX { length } else { 0 }
 }
 
 /// Returns where each header's scheme starts, and the position of its credentials.
