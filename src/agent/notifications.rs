@@ -21,7 +21,7 @@ use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{TaskEvent, TaskEventKind};
 use quorate_core::health::ProblemKind;
 use quorate_core::task::report::{RunResult, Status, TaskReport};
-use quorate_core::task::{ObstacleKind, Trigger};
+use quorate_core::task::{ObstacleKind, RetryPolicy, Trigger};
 use quorate_guardian::run_env;
 use quorate_peer::replica::Replica;
 use quorate_proto::MemberId;
@@ -407,8 +407,8 @@ fn out_of_sync_marker(task: &str) -> String {
 fn covered_by(entry: &Entry, tasks: &TasksSnapshot) -> Option<Kind> {
     let ClusterEvent::Task(event) = &entry.event else { return None };
     if let TaskEventKind::Ended { event: run, follows_failure: true } = &event.kind {
-        let is_quiet = Trigger::parse(&run.trigger)?.is_unreported_retry_of(tasks.specs.get(&event.task)?);
-        return (is_quiet && run.is_failure()).then_some(Kind::Failure);
+        let notifies = RetryPolicy::of(tasks.specs.get(&event.task)?).notifies_again(Trigger::parse(&run.trigger)?);
+        return (!notifies && run.is_failure()).then_some(Kind::Failure);
     }
     let TaskEventKind::Behind(behind) = &event.kind else { return None };
     match behind.reason.kind {

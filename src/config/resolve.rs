@@ -48,6 +48,7 @@ pub(super) use buffer::api as api_buffer;
 pub(super) use executors::warn_unused_run_on;
 pub(super) use paths::check_task_overlaps;
 pub(super) use policy::warn_unbuffered_guard;
+use quorate_core::definition::spec::Executors;
 use quorate_core::task::SchedulerSettings;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
@@ -124,8 +125,8 @@ pub(super) fn settings(
     paths::check_created_paths(raw, config_context, problems);
     paths::check_overlaps(raw, &tasks, &data_dir, config_context, problems);
     let mode = cluster.as_ref().map(|cluster| cluster.cluster.mode);
-    let max_parallel = max_parallel(raw, problems);
     let executors = executors::executors(raw, mode, problems);
+    let max_parallel = max_parallel(raw, executors, problems);
     executors::warn_unused_keys(raw, executors, problems);
     provider::check_auto_commit(&terraform, &tasks, problems);
     driver::check_state_backend(raw, &terraform, &tasks, mode, problems);
@@ -198,12 +199,19 @@ fn non_empty(raw: Option<&Spanned<String>>) -> Option<&Spanned<String>> {
     raw.filter(|raw| !raw.value.is_empty())
 }
 
-fn max_parallel(raw: &RawRoot, problems: &mut Diagnostics) -> u16 {
+fn max_parallel(raw: &RawRoot, executors: Executors, problems: &mut Diagnostics) -> u16 {
     let Some(configured) = &raw.max_parallel else { return MAX_PARALLEL };
     if configured.value == 0 {
         let diagnostic =
             Diagnostic::error("`max_parallel` must be 1 or more").at(&configured.span, "nothing would ever run");
         problems.add(diagnostic.help(format!("omit it to use the default of {MAX_PARALLEL}")));
+    } else if executors == Executors::Leader {
+        let note =
+            Diagnostic::note("a written `max_parallel` has no spare slots, so runs that hang can use all of them");
+        let spare_slots = SchedulerSettings::default().spare_slots;
+        problems.add(note.at(&configured.key, "a strict limit").help(format!(
+            "without it, the limit is {MAX_PARALLEL}, and {spare_slots} more runs may start for other devices while those hang"
+        )));
     }
     configured.value
 }

@@ -88,7 +88,9 @@ fn a_command_gets_a_warning_only_for_settings_without_effect() {
         ("skip_unchanged = false", ""),
         ("run_env { set { TF_CLI_ARGS = \"-refresh=false\" } }", ""),
         ("drift { every = \"1m\" action = \"correct\" }", ""),
-        ("policy { retry_later_cap = \"5m\" }", ""),
+        ("policy { retry_later_cap = \"5m\" }", "alone makes this task's backoff 1m to 5m"),
+        ("policy { retry_later_cap = \"5m\" retry_later_base = \"1m\" }", ""),
+        ("policy { retry_later_cap = \"5m\" retry_later = true }", ""),
         ("policy { retry_later_cap = \"1h\" }", "needs `retry_later = true`"),
         ("policy { retry_later_base = \"60s\" }", "needs `retry_later = true`"),
         ("policy { retry_later_base = \"1m\" retry_later = true }", ""),
@@ -145,7 +147,10 @@ fn the_documented_cluster_is_the_default_cluster() {
     let on: Vec<&str> = DEFAULT.lines().map(|line| line.strip_prefix("#:").unwrap_or(line)).collect();
     let mut expected = good(&gossip(""));
     expected.runs.spare_slots = 0;
-    assert_eq!(good(&on.join("\n")), expected);
+    let mut documented = good(&on.join("\n"));
+    let notes = std::mem::take(&mut documented.metadata.warnings);
+    assert!(matches!(&notes[..], [note] if note.message.contains("no spare slots")), "{notes:?}");
+    assert_eq!(documented, expected);
 }
 
 #[test]

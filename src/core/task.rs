@@ -13,6 +13,7 @@
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
+//! | [`retry_policy`] | when and how a failed task runs again |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
 //! | [`scheduler`], [`slots`] | which ready task starts, and where |
@@ -55,6 +56,7 @@ mod outbox;
 pub mod output;
 pub(crate) mod preemption;
 pub mod report;
+mod retry_policy;
 mod run_kind;
 mod scheduler;
 pub mod seen_names;
@@ -88,6 +90,7 @@ pub use members::MemberInput;
 pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind};
 pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes};
 pub use report::TaskReport;
+pub use retry_policy::{Backoff, RetryPolicy};
 pub use run_kind::RunKind;
 pub use scheduler::{SchedulerSettings, definition_features};
 pub use seen_names::{NewQueries, SeenNames, SeenNamesByQuery};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::definition::Query;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{Guards, Park, Retry, RetryLater, TaskSpec};
+use quorate_core::task::{Backoff, RetryPolicy};
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawPolicy, RawTask};
@@ -69,21 +70,27 @@ pub(super) fn retry_later(raw: Option<&Spanned<RawPolicy>>, problems: &mut Diagn
     RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap }
 }
 
-/// Warns about a backoff for a task that is not retried later, or one that is stored like no backoff at all.
-pub(super) fn check_unused_backoff(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
-    let Some(raw) = &task.policy else { return };
-    let Some(setting) = raw.value.retry_later_base.as_ref().or(raw.value.retry_later_cap.as_ref()) else { return };
-    let (message, label) = if spec.retries_quickly() {
-        (
-            "a backoff of 1m to 1h needs `retry_later = true`; without it, this task's backoff is 10s to 5m",
-            "has no effect",
-        )
-    } else if !spec.retries_later() {
-        ("this task does not run again automatically after a failure", "never used")
-    } else {
-        return;
-    };
-    problems.add(Diagnostic::warning(message).at(&setting.key, label).help("set retry_later = true"));
+/// Warns about a backoff that has no effect, and about a cap that also replaces the default policy's first delay.
+pub(super) fn check_backoff(task: &RawTask, spec: &TaskSpec, problems: &mut Diagnostics) {
+    let Some(Spanned { value: raw, .. }) = &task.policy else { return };
+    let Some(setting) = raw.retry_later_base.as_ref().or(raw.retry_later_cap.as_ref()) else { return };
+    let warning = |message: &str, label: &str| Diagnostic::warning(message).at(&setting.key, label);
+    let RetryLater { enabled, base, cap } = spec.run.retry_later;
+    problems.add(match RetryPolicy::of(spec).backoff() {
+        Backoff::Default => {
+            let message = "a backoff of 1m to 1h needs `retry_later = true`; without it, this task's backoff is 10s to 5m";
+            warning(message, "has no effect").help("set retry_later = true")
+        }
+        Backoff::None => {
+            warning("this task does not run again automatically after a failure", "never used").help("set retry_later = true")
+        }
+        Backoff::Stored if raw.retry_later_base.is_none() && enabled.is_none() && spec.park.is_none() => {
+            let (base, cap) = (show(base), show(cap));
+            let message = format!("`retry_later_cap` alone makes this task's backoff {base} to {cap}, instead of 10s to 5m");
+            warning(&message, "also changes the first delay").help("remove it, or also set `retry_later_base`")
+        }
+        Backoff::Stored => return,
+    });
 }
 
 /// Returns the initial and maximum backoff. If only one is set, the other's default is adjusted to fit.

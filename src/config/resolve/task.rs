@@ -125,7 +125,7 @@ pub(crate) fn resolve_task(
         condition,
         work,
     };
-    policy::check_unused_backoff(task, &spec, problems);
+    policy::check_backoff(task, &spec, problems);
     run_options::check_incremental(task, &spec, problems);
     spec
 }

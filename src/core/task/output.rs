@@ -294,16 +294,6 @@ impl Trigger {
         matches!(self, Self::Members | Self::Services | Self::CatalogServices | Self::ConsulKv)
     }
 
-    /// Whether a failure of this task's run with this trigger is nothing new if the previous run failed too.
-    pub fn is_quiet_retry_of(self, task: &TaskSpec) -> bool {
-        self == Self::Retry && task.retries_quietly() || self == Self::Drift && task.repeats()
-    }
-
-    /// Whether a failure of this task's run with this trigger sends no notification if the previous run failed too.
-    pub fn is_unreported_retry_of(self, task: &TaskSpec) -> bool {
-        self == Self::Retry && task.retries_quickly() || self.is_quiet_retry_of(task)
-    }
-
     /// Returns the name used in events, inputs and logs.
     pub fn as_str(self) -> &'static str {
         match self {

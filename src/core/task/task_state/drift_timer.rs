@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use super::{Moment, PendingTrigger, TaskState};
-use crate::definition::retry_later::QUICK_BASE;
 use crate::task::Trigger;
 use crate::task::incremental::restarts_drift_interval;
 use crate::task::report::RunResult;
+use crate::task::retry_policy::DEFAULT_BASE;
 
 /// A drift check or repeat that is due early, because a device that was unreachable may have lost its configuration.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +66,7 @@ impl TaskState {
         if let Some(early) = after_outage.take_if(|early| Some(early.outage_ended_at) <= started_at)
             && has_failed
         {
-            let due_at = at.mono + at.mono.saturating_sub(early.outage_ended_at) + QUICK_BASE;
+            let due_at = at.mono + at.mono.saturating_sub(early.outage_ended_at) + DEFAULT_BASE;
             *after_outage = Some(DriftAfterOutage { due_at, ..early });
         }
     }

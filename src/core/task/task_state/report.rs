@@ -11,7 +11,7 @@ use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
-use crate::task::{Obstacle, ObstacleKind, RunKind};
+use crate::task::{Obstacle, ObstacleKind, RetryPolicy, RunKind};
 
 const QUEUED: &str = "waiting for another run to finish. To keep one device from using all of `max_parallel`, give its \
                       tasks a `target`";
@@ -217,11 +217,11 @@ impl TaskState {
     /// Why no run is due although the task needs one. A failure remains the reason during its quiet retries, so that it
     /// does not stop and start needing attention with each of them.
     fn idle_obstacle(&self) -> Option<Obstacle> {
-        let spec = &self.definition.spec;
+        let policy = RetryPolicy::of(&self.definition.spec);
         let needs_run = self.history.saved().sync.differs_since.is_some();
         let has_failed = self.history.latest().is_some_and(RunEvent::is_failure) && !self.is_requested();
         let mut triggers = self.pending_trigger().into_iter().chain(self.regular_run().map(|run| run.trigger));
-        if !needs_run || !triggers.all(|it| has_failed && it.is_quiet_retry_of(spec)) || self.has_plan() {
+        if !needs_run || !triggers.all(|it| has_failed && policy.is_quiet_retry(it)) || self.has_plan() {
             return None;
         }
         let task = self.name();
@@ -253,7 +253,7 @@ impl TaskState {
         let command = format!("quorate task run {task}");
         let obstacle = match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min()
         {
-            _ if kind == ObstacleKind::Failed && spec.retries_quietly() => {
+            _ if kind == ObstacleKind::Failed && policy.failure_needs_attention() => {
                 kind.cleared_by(command, format!("{text}. It is retried automatically"))
             }
             Some(next) => kind.until(next, text),
@@ -268,7 +268,6 @@ impl TaskState {
 
     /// Whether a failed task is retried automatically when the cluster resumes or its window opens.
     fn retries_after_wait(&self) -> bool {
-        let spec = &self.definition.spec;
-        !self.forceable_obstacles().is_empty() && (spec.retries_later() || spec.repeats())
+        !self.forceable_obstacles().is_empty() && RetryPolicy::of(&self.definition.spec).is_automatic()
     }
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use quorate_proto::MemberId;
 
 use super::{Moment, TaskState};
-use crate::definition::retry_later::{self, FailureStreak};
 use crate::hold::{Hold, Reason};
 use crate::task::report::RunEvent;
-use crate::task::{Obstacle, RunId, RunKind, Trigger};
+use crate::task::retry_policy::FailureStreak;
+use crate::task::{Obstacle, RetryPolicy, RunId, RunKind, Trigger};
 
 impl TaskState {
     /// Computes when a failed task is retried. `is_allowed` is whether the cluster version supports this. Returns whether
@@ -41,23 +41,26 @@ impl TaskState {
     /// Returns how many further attempts the current run may make after its first one.
     pub(in crate::task) fn retries_per_run(&self) -> u32 {
         let spec = &self.definition.spec;
-        let is_retry = self.run.as_ref().is_some_and(|run| run.trigger == Trigger::Retry);
-        if is_retry && spec.retries_quickly() && !self.is_requested() { 0 } else { spec.retry.retries }
+        match self.run.as_ref().filter(|_| !self.is_requested()) {
+            Some(run) => RetryPolicy::of(spec).retries_in_run(run.trigger, self.failures_since_outage()),
+            None => spec.retry.retries,
+        }
     }
 
     /// Ends the backoff, because one of the task's devices is reachable again.
     pub(in crate::task) fn retry_after_device_outage(&mut self, at: Moment) {
-        self.schedule.last_run_in_device_outage = self.newest_run();
+        self.schedule.last_run_in_device_outage = self.newest_run().map(|(run, _)| run);
         self.schedule.next_retry = None;
         self.skip_backoff(at);
     }
 
     /// Runs the task again if it failed before it started a process, because its secrets can be read again.
     pub(in crate::task) fn retry_after_vault_outage(&mut self, at: Moment) {
-        if self.definition.spec.runs_only_on_schedule() {
+        let Some((run, trigger)) = self.newest_run() else { return };
+        if !RetryPolicy::of(&self.definition.spec).follows_vault(trigger) {
             return;
         }
-        self.schedule.last_run_in_vault_outage = self.newest_run();
+        self.schedule.last_run_in_vault_outage = Some(run);
         self.schedule.next_retry = None;
         if self.run.as_ref().is_some_and(|run| run.attempt.exited_at.is_none()) {
             self.skip_backoff(at);
@@ -69,9 +72,10 @@ impl TaskState {
         self.history.latest().is_some_and(|event| event.is_failure() && self.is_last_of_vault_outage(event))
     }
 
-    fn newest_run(&self) -> Option<RunId> {
+    fn newest_run(&self) -> Option<(RunId, Option<Trigger>)> {
         let current = self.run.as_ref().filter(|run| run.kind == RunKind::Apply);
-        current.map(|run| run.id).or(self.history.latest().map(|event| event.id))
+        let latest = self.history.latest().map(|event| (event.id, Trigger::parse(&event.trigger)));
+        current.map(|run| (run.id, Some(run.trigger))).or(latest)
     }
 
     /// Returns when to retry a task whose latest run failed. If the clock was set back, this is at most one retry delay
@@ -83,7 +87,7 @@ impl TaskState {
         let wait = if self.has_failed_in_vault_outage() {
             Duration::ZERO
         } else {
-            let backoff = retry_later::retry_delay(&self.definition.spec, failures)?;
+            let backoff = RetryPolicy::of(&self.definition.spec).delay(failures)?;
             if failures.runs == 0 { Duration::ZERO } else { backoff }
         };
         let due = at.plus(wait.saturating_sub((at.wall - failed_event.end_time).to_std().unwrap_or_default()));
@@ -116,7 +120,7 @@ impl TaskState {
     }
 
     fn is_unrequested_retry(&self, event: &RunEvent) -> bool {
-        event.has_trigger(Trigger::Retry) && self.definition.spec.has_unrequested_retries()
+        !RetryPolicy::of(&self.definition.spec).counts_toward_parking(Trigger::parse(&event.trigger))
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.
