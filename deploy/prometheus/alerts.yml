@@ -203,7 +203,10 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} tasks have been unable to sync for 15 minutes; see `quorate status`"
           runbook: docs/operations.md#quoratetaskscannotsync
       - alert: QuorateTaskFailing
-        expr: quorate_task_last_run_success == 0 and quorate_task_enabled == 1
+        # Only the leader exports these series. The subquery bridges a failover with the task's last value, whichever agent
+        # exported it, so that the next leader's success ends the alert at once.
+        expr: >-
+          last_over_time(max by (job, task) ((quorate_task_last_run_success == bool 0) * quorate_task_enabled)[2m:15s]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -223,7 +226,8 @@ groups:
           summary: "{{ $labels.job }}: a run of task {{ $labels.task }} has taken {{ $value | humanizeDuration }} so far"
           runbook: docs/operations.md#quoraterunlong
       - alert: QuorateTaskDrifted
-        expr: quorate_task_drifted == 1
+        # Bridges a failover, like QuorateTaskFailing.
+        expr: last_over_time(max by (job, task) (quorate_task_drifted)[2m:15s]) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -241,7 +245,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: task {{ $labels.task }} is held; see `quorate task show {{ $labels.task }}`, then release it with `quorate state dismiss {{ $labels.task }}`"
+          summary: "{{ $labels.job }}: task {{ $labels.task }} is held; `quorate task show {{ $labels.task }}` says whether the leader releases it, or what you must do"
           runbook: docs/operations.md#quoratetaskheld
       - alert: QuorateTaskMarked
         expr: quorate_task_marked == 1

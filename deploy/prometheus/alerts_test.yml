@@ -446,7 +446,7 @@ tests:
       - eval_time: 7m
         alertname: QuorateTaskFailing
         exp_alerts:
-          - exp_labels: {severity: warning, job: quorate-edge, instance: a1, task: web}
+          - exp_labels: {severity: warning, job: quorate-edge, task: web}
             exp_annotations:
               summary: "quorate-edge: the last run of task web failed"
               runbook: docs/operations.md#quoratetaskfailing
@@ -461,6 +461,48 @@ tests:
       - eval_time: 4m
         alertname: QuorateTaskFailing
         exp_alerts: []
+  # a failover after four minutes: web keeps failing and drifting, and the next leader fixes db
+  - interval: 30s
+    input_series:
+      - series: 'quorate_task_last_run_success{job="quorate-edge", instance="a1", task="web"}'
+        values: "0x7 stale"
+      - series: 'quorate_task_last_run_success{job="quorate-edge", instance="a2", task="web"}'
+        values: "_x9 0x20"
+      - series: 'quorate_task_enabled{job="quorate-edge", instance="a1", task="web"}'
+        values: "1x7 stale"
+      - series: 'quorate_task_enabled{job="quorate-edge", instance="a2", task="web"}'
+        values: "_x9 1x20"
+      - series: 'quorate_task_drifted{job="quorate-edge", instance="a1", task="web"}'
+        values: "1x7 stale"
+      - series: 'quorate_task_drifted{job="quorate-edge", instance="a2", task="web"}'
+        values: "_x9 1x20"
+      - series: 'quorate_task_last_run_success{job="quorate-edge", instance="a1", task="db"}'
+        values: "0x7 stale"
+      - series: 'quorate_task_last_run_success{job="quorate-edge", instance="a2", task="db"}'
+        values: "_x9 1x20"
+      - series: 'quorate_task_enabled{job="quorate-edge", instance="a1", task="db"}'
+        values: "1x7 stale"
+      - series: 'quorate_task_enabled{job="quorate-edge", instance="a2", task="db"}'
+        values: "_x9 1x20"
+      - series: 'quorate_task_drifted{job="quorate-edge", instance="a1", task="db"}'
+        values: "1x7 stale"
+      - series: 'quorate_task_drifted{job="quorate-edge", instance="a2", task="db"}'
+        values: "_x9 0x20"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateTaskFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, task: web}
+            exp_annotations:
+              summary: "quorate-edge: the last run of task web failed"
+              runbook: docs/operations.md#quoratetaskfailing
+      - eval_time: 10m
+        alertname: QuorateTaskDrifted
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, task: web}
+            exp_annotations:
+              summary: "quorate-edge: resources managed by task web have drifted"
+              runbook: docs/operations.md#quoratetaskdrifted
   # a disabled task
   - interval: 30s
     input_series:
@@ -529,7 +571,7 @@ tests:
       - eval_time: 12m
         alertname: QuorateTaskDrifted
         exp_alerts:
-          - exp_labels: {severity: warning, job: quorate-edge, instance: a1, task: web}
+          - exp_labels: {severity: warning, job: quorate-edge, task: web}
             exp_annotations:
               summary: "quorate-edge: resources managed by task web have drifted"
               runbook: docs/operations.md#quoratetaskdrifted
@@ -552,7 +594,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: quorate-edge, instance: a1, task: web}
             exp_annotations:
-              summary: "quorate-edge: task web is held; see `quorate task show web`, then release it with `quorate state dismiss web`"
+              summary: "quorate-edge: task web is held; `quorate task show web` says whether the leader releases it, or what you must do"
               runbook: docs/operations.md#quoratetaskheld
       - eval_time: 3m
         alertname: QuorateTaskMarked
