@@ -157,6 +157,6 @@ fn once_refuses_a_cluster() {
                   join = [\"127.0.0.1:1\"]\n expect = 1\n }\n }\n}\n";
     let (code, log) = start(dir.path(), &format!("{gossip}{}", note("a", "")), &["-once"]);
     assert_eq!(code, 15, "{log}");
-    assert!(log.contains("quorate task run NAME"), "{log}");
+    assert!(log.contains("quorate task retry NAME"), "{log}");
     assert!(ran(dir.path()).is_empty());
 }

@@ -20,8 +20,9 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{TaskEvent, TaskEventKind};
 use quorate_core::health::ProblemKind;
+use quorate_core::hold::PushStatus;
 use quorate_core::task::report::{RunResult, Status, TaskReport};
-use quorate_core::task::{ObstacleKind, RetryPolicy, Trigger};
+use quorate_core::task::{Next, ObstacleKind, RetryPolicy, Trigger};
 use quorate_guardian::run_env;
 use quorate_peer::replica::Replica;
 use quorate_proto::MemberId;
@@ -364,7 +365,13 @@ fn task_entries(tasks: &TasksSnapshot, includes_epoch: impl Fn(u64) -> bool) -> 
         let kinds = task.drift.clone().map(TaskEventKind::Drift).into_iter();
         let kinds = kinds.chain(task.holds.iter().cloned().map(TaskEventKind::Held));
         let kinds = kinds.chain(tasks.plans.get(&task.name).cloned().map(TaskEventKind::Plan));
-        let kinds = kinds.chain([task.out_of_sync.clone().map_or(TaskEventKind::InSync, TaskEventKind::Behind)]);
+        let kinds = kinds.chain([match task.out_of_sync.clone() {
+            Some(behind) => {
+                let next = task.next.clone().unwrap_or_else(|| Next::wait_for(&behind.reason));
+                TaskEventKind::Behind(behind, next)
+            }
+            None => TaskEventKind::InSync,
+        }]);
         events.extend(kinds.map(|kind| TaskEvent { task: task.name.clone(), kind }));
     }
     events
@@ -410,7 +417,7 @@ fn covered_by(entry: &Entry, tasks: &TasksSnapshot) -> Option<Kind> {
         let notifies = RetryPolicy::of(tasks.specs.get(&event.task)?).notifies_again(Trigger::parse(&run.trigger)?);
         return (!notifies && run.is_failure()).then_some(Kind::Failure);
     }
-    let TaskEventKind::Behind(behind) = &event.kind else { return None };
+    let TaskEventKind::Behind(behind, _) = &event.kind else { return None };
     match behind.reason.kind {
         ObstacleKind::Held => Some(Kind::Hold),
         ObstacleKind::Approval => Some(Kind::Approval),
@@ -492,32 +499,38 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), text))
         }
         TaskEventKind::Held(hold) => {
-            let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
+            let reason = hold.reason.as_str();
+            let stage = match hold.push_status() {
+                Some(PushStatus::Locked) => "-locked",
+                Some(PushStatus::Abandoned) => "-abandoned",
+                Some(PushStatus::Retrying) | None => "",
+            };
+            let id = format!("hold-{task}-{reason}-{}{stage}", hold.since_ms);
             let subject = task_subject(hold.run.map(|run| run.to_string()));
             let status_text = if hold.blocks { "is held" } else { "has a warning" };
-            let reason = hold.reason.as_str();
-            let text = format!(
-                "task {task} {status_text} ({reason}): first resolve the cause in `quorate task show {task}`, then run: {}",
-                hold.command
-            );
-            Some((Kind::Hold, id, subject, text, hold.summary()))
+            let show = format!("`quorate task show {task}`");
+            let advice = match (hold.push_status(), hold.advised_command()) {
+                (Some(PushStatus::Retrying), _) => {
+                    "the leader keeps trying to push the state, and then releases the task".to_owned()
+                }
+                (Some(PushStatus::Abandoned), _) => {
+                    format!("the leader gave up pushing the state, so an operator must choose: see {show}")
+                }
+                (_, Some(command)) => format!("first resolve the cause in {show}, then run: {command}"),
+                (_, None) => format!("an operator must choose which state to keep: see {show}"),
+            };
+            let text = format!("task {task} {status_text} ({reason}): {advice}");
+            Some((Kind::Hold, id, subject, text, hold.describe_push().unwrap_or_else(|| hold.summary())))
         }
-        TaskEventKind::Behind(behind) => {
+        TaskEventKind::Behind(behind, next) => {
             let warning = behind.warning.as_ref()?;
             let id = format!("behind-{task}-{}-{}", warning.reason, warning.since.time().timestamp_micros());
             let format_time = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
-            let resume_note = behind
-                .reason
+            let reason = next.advice_for(&behind.reason).without_override(task);
+            let resume_note = reason
                 .until()
                 .map(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)))
                 .unwrap_or_default();
-            let mut reason = behind.reason.clone();
-            if reason.kind == ObstacleKind::Guard && reason.command().is_some() {
-                // The last words are what an operator pastes, and the guard's own command can empty the pool.
-                let inspect = format!("quorate task inspect {task}");
-                let text = reason.text.trim_end_matches(&format!(" with `{inspect}`"));
-                reason = reason.kind.self_clearing(format!("{text}. To see what it would remove, run: {inspect}"));
-            }
             let text =
                 format!("task {task} has been out of sync since {}: {reason}{resume_note}", format_time(behind.since));
             Some((Kind::OutOfSync, id, task_subject(None), text, String::new()))

@@ -97,7 +97,8 @@ fn sort_and_group(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.stable_sort_by_key(|group| {
         let first = &group[0];
-        (first.severity.clone(), first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
+        let command = first.obstacle.as_ref().map_or(&first.command, |obstacle| &obstacle.command);
+        (first.severity.clone(), first.subject.is_task(), command.is_none(), Reverse(group.len()))
     });
     let mut sorted = Vec::new();
     for (group_index, mut group) in groups.into_iter().enumerate() {

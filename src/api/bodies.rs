@@ -29,6 +29,7 @@ mod leadership;
 mod log_notice;
 mod manual;
 mod members;
+mod next;
 mod open_enum;
 mod pause;
 mod plans;
@@ -67,6 +68,7 @@ pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody,
 pub use self::log_notice::LogMarker;
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::members::{ForceLeaveWanted, Left};
+pub use self::next::NextBody;
 pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
@@ -548,6 +550,9 @@ pub struct ClusterTaskBody {
     /// The task's single status, as the CLI and the UI show it. Absent if an older agent responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<StatusSummary>,
+    /// What happens next. Absent if there is no leader, or the leader runs an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextBody>,
 }
 
 /// The last change of a task at runtime.

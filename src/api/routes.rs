@@ -145,6 +145,16 @@ routes! {
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
+    // An older agent would ignore a parameter of `run`, and override the guard.
+    POST "/v1/tasks/{name}/retry", RETRY_TASK => leader async tasks::retry, OPERATE_TASK,
+        [slashes, audit("task.retry", Details::None)] =>
+        describe("retryTask", "Run a task now, without overriding its guard (not in CTS)")
+            .about(
+                "Returns 409 while a guard blocks the task. With `guard_mode = \"keep\"`, the run has the kept \
+                 instances. Agents before 0.7.0 return 405.")
+            .flag("force", "Run even if the cluster is paused or the task's window is closed.")
+            .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
         [slashes, audit("task.cancel", Details::None)] =>
         describe("cancelTask", "Cancel the current run of a task (not in CTS)")
@@ -336,6 +346,7 @@ routes! {
             .responds::<Deleted>(202, "Marked for deletion.")
             .errors(&[404, 409, 500]);
     ANY "/v1/tasks/{name}/run" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/retry" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/cancel" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/approve" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/deploy" => leader fn refusal::unsupported_task, ADMIN_TASK;

@@ -46,7 +46,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
         return (Blocked, "no leader is reachable");
     }
     if let Some(obstacle) = urgent_obstacle(task) {
-        return (classify(obstacle, task), &obstacle.text);
+        return (classify(obstacle, task), describe(obstacle, task));
     }
     let has_failed = task.failed_run().is_some();
     let has_drift = task.drift.as_ref().is_some_and(|drift| drift.detected.is_some());
@@ -57,7 +57,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
             (Failing, "an attempt failed, and a retry is in progress")
         }
         _ if is_running => (Running, "a run is in progress"),
-        Some(behind) => (Waiting, &behind.reason.text),
+        Some(behind) => (Waiting, describe(&behind.reason, task)),
         None if task.events.is_empty() && task.next_run.is_some() => {
             (Waiting, "the first scheduled run is not due yet")
         }
@@ -66,6 +66,11 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
         None if is_repeat => (InSync, "no changes are pending, and the command is running again to correct any drift"),
         None => (InSync, "no changes are pending"),
     }
+}
+
+/// Returns the text of the task's next step if this obstacle is its cause, and otherwise that of the obstacle.
+fn describe<'a>(obstacle: &'a Obstacle, task: &'a TaskReport) -> &'a str {
+    task.next.as_ref().filter(|next| next.cause == Some(obstacle.kind)).map_or(&obstacle.text, |next| &next.text)
 }
 
 /// The first obstacle that needs attention. A failure comes last, because no retry can fix a task that is blocked.

@@ -80,8 +80,12 @@ impl Force {
                 .find(|it| it.name == ObstacleKind::Window || it.name == ObstacleKind::Paused)
         };
         let Some(window) = (!self.force).then(fetch_obstacle).flatten() else { return String::new() };
-        let lines =
-            sync::format_obstacle("The run is waiting (window)", &window, WIDTH - 4, clock::wall().fixed_offset());
+        let lines = sync::format_advice(
+            &format!("The run is waiting ({})", window.name),
+            &window.advice(None),
+            WIDTH - 4,
+            clock::wall().fixed_offset(),
+        );
         format!("    {}\n", lines.join("\n    "))
     }
 }

@@ -95,6 +95,9 @@ pub(super) enum TaskCommand {
     /// Run a task now, without waiting for a change or its schedule. Overrides a guard that blocks the task
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
     Run(run::RunArgs),
+    /// Run a task now, also if it is parked or was canceled. Never overrides a guard
+    #[command(override_usage = "quorate task retry [-help] [options] <task name>")]
+    Retry(run::RunArgs),
     /// Wait until tasks have applied their pending changes, or have added or removed a given service instance
     #[command(
         override_usage = "quorate task wait [-help] [options] [-added=<instance> | -removed=<instance>] [pattern]..."
@@ -167,7 +170,8 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Enable(args) => change::enable(&args),
         TaskCommand::Disable(args) => change::disable(&args),
         TaskCommand::Delete(args) => change::delete(&args),
-        TaskCommand::Run(args) => run::run(&args),
+        TaskCommand::Run(args) => run::run(&args, run::Verb::Run),
+        TaskCommand::Retry(args) => run::run(&args, run::Verb::Retry),
         TaskCommand::Wait(args) => wait::wait(&args),
         TaskCommand::Inspect(args) => manual::inspect(&args),
         TaskCommand::Terraform(args) => manual::terraform(&args),
@@ -281,7 +285,7 @@ fn render_overview(row: &Digest<'_>, view: View) -> String {
     for obstacle in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
         overview.lines(
             Style::Warn,
-            sync::format_obstacle(&format!("obstacle: {}", obstacle.name), obstacle, WIDTH - 4, now),
+            sync::format_advice(&format!("obstacle: {}", obstacle.name), &task.advice_for(obstacle), WIDTH - 4, now),
         );
     }
     render_status(task, view) + &overview.render(view) + "\n"

@@ -121,7 +121,7 @@ use crate::registry::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
 use crate::revision::{ModuleSnapshot, RevisionAssignment, RevisionContent};
 use crate::rollout::RolloutBlocks;
 use crate::rules::Rule;
-use crate::task::{self, MemberInput, RunId, TaskName, TaskOutput};
+use crate::task::{self, MemberInput, Next, RunId, TaskName, TaskOutput};
 pub use crate::task::{ExecutorView, NewQueries};
 
 /// An agent's top-level state machine. Routes each input to the responsible component and queues the outputs.
@@ -685,7 +685,10 @@ impl Coordinator {
                     callers::complete_run_request(ticket, &task, error, state);
                 }
                 TaskOutput::SyncChanged(task) => applied::record_sync(&task, state),
-                TaskOutput::OutOfSync(task, behind) => state.events.enqueue(&task, TaskEventKind::Behind(behind)),
+                TaskOutput::OutOfSync(task, behind) => {
+                    let next = state.tasks.view().next(&task).unwrap_or_else(|| Next::wait_for(&behind.reason));
+                    state.events.enqueue(&task, TaskEventKind::Behind(behind, next));
+                }
                 TaskOutput::InSync(task) => state.events.enqueue(&task, TaskEventKind::InSync),
                 TaskOutput::HistoryChanged(task) => applied::record_history(&task, state),
                 TaskOutput::OneOffFinished { run, outcome } => {

@@ -20,6 +20,22 @@ const ORPHAN_ADVICE: &str = "import or delete them, unless another address manag
 /// How the hold for a backend's unsaved state ends, until the leader knows that it cannot push the file.
 const PUSH_ADVICE: &str = "Fix the backend: the leader keeps trying to push the file, and then releases the task. To push it \
                            yourself, compare both states first, and log in to that agent";
+/// The words that replace [`PUSH_ADVICE`] in each other [`PushStatus`].
+const PUSH_LOCKED: &str = "A lock blocks the leader's push";
+const PUSH_CONFLICTS: &str = "The leader does not push it, because the backend";
+const PUSH_IMPOSSIBLE: &str = "The leader cannot push it";
+
+/// What the leader does about a state that an apply could not save to a backend. Only the hold's text records this,
+/// because all releases store and exchange the same fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushStatus {
+    /// The leader keeps trying, and then releases the hold.
+    Retrying,
+    /// The leader keeps trying, but an operator must release a lock first.
+    Locked,
+    /// The leader has given up.
+    Abandoned,
+}
 
 /// Why a task has a hold or warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
@@ -161,24 +177,54 @@ impl Hold {
         Self { command, ..Self::new(task, Reason::UnsavedState, text) }.with_run(run, &agent)
     }
 
+    /// Returns what the leader does about this hold's state, if the hold began as [`Self::unsaved_in_backend`].
+    pub fn push_status(&self) -> Option<PushStatus> {
+        if self.text.ends_with(PUSH_ADVICE) {
+            Some(PushStatus::Retrying)
+        } else if self.text.contains(PUSH_LOCKED) {
+            Some(PushStatus::Locked)
+        } else {
+            [PUSH_CONFLICTS, PUSH_IMPOSSIBLE]
+                .iter()
+                .any(|words| self.text.contains(words))
+                .then_some(PushStatus::Abandoned)
+        }
+    }
+
+    /// Describes [`Self::unsaved_in_backend`] for an operator who lets the leader push the file.
+    pub fn describe_push(&self) -> Option<String> {
+        let description = self.text.strip_suffix(PUSH_ADVICE)?;
+        Some(format!(
+            "{description}The leader keeps trying to push the file, and releases the task once the backend accepts it. Do not \
+             dismiss the hold"
+        ))
+    }
+
+    /// Returns [`Self::unsaved_in_backend`] with the advice for a lock that `command` releases. It is shown, but not stored.
+    pub fn with_lock(&self, lock: &str, command: &str) -> Option<Self> {
+        let advice = format!("{PUSH_LOCKED}: {lock}. The leader then pushes the file, and releases the task");
+        self.with_advice(&advice, command.to_owned())
+    }
+
     /// Returns [`Self::unsaved_in_backend`] with the advice for a backend whose state has changed.
     pub fn with_conflict(&self, task: &str) -> Option<Self> {
         let push = self.command.strip_suffix(&format!(" && {}", dismiss_command(task)))?;
         let advice = format!(
-            "The leader does not push it, because the backend no longer has the version that the apply started from. \
+            "{PUSH_CONFLICTS} no longer has the version that the apply started from. \
              Someone may have changed the state, so compare both. Only if the apply itself wrote that version, run `{push}` on \
              that agent. Otherwise that would undo the change: find the resources that only the file has, and {ORPHAN_ADVICE}"
         );
-        self.with_advice(task, &advice)
+        self.with_advice(&advice, dismiss_command(task))
     }
 
     /// Returns [`Self::unsaved_in_backend`] with the advice for a file that the leader cannot get.
     pub fn without_file(&self, task: &str) -> Option<Self> {
+        let program = self.command.split(' ').next()?;
         let advice = format!(
-            "The leader cannot push it, because the file is gone or too large, or the task has another backend. Push it \
-             with `terraform state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
+            "{PUSH_IMPOSSIBLE}, because the file is gone or too large, or the task has another backend. Push it \
+             with `{program} state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
         );
-        self.with_advice(task, &advice)
+        self.with_advice(&advice, dismiss_command(task))
     }
 
     /// Returns [`Self::unsaved_in_backend`] with the advice for a task that was deleted or renamed, which has no run that
@@ -195,9 +241,9 @@ impl Hold {
         Self { text, ..self.clone() }
     }
 
-    fn with_advice(&self, task: &str, advice: &str) -> Option<Self> {
+    fn with_advice(&self, advice: &str, command: String) -> Option<Self> {
         let text = format!("{}{advice}", self.text.strip_suffix(PUSH_ADVICE)?);
-        Some(Self { text, command: dismiss_command(task), ..self.clone() })
+        Some(Self { text, command, ..self.clone() })
     }
 
     /// Returns the warning that replaces this unsaved-state hold, because the file arrived too late for the next apply.
@@ -220,9 +266,32 @@ impl Hold {
         (self.reason, self.run, &self.agent) == (other.reason, other.run, &other.agent)
     }
 
+    /// Returns the command, unless it would give up a state file. An operator must then first choose from [`Self::describe`].
+    pub fn advised_command(&self) -> Option<&str> {
+        let has_file = matches!(self.reason, Reason::UnsavedState | Reason::StateTooLarge);
+        if has_file && self.command.starts_with(&dismiss_command("")) { None } else { Some(&self.command) }
+    }
+
+    /// Returns the text, followed by what the command gives up if it is not [advised](Self::advised_command).
+    pub fn describe(&self) -> String {
+        let Self { text, command, .. } = self;
+        if self.advised_command().is_some() {
+            return text.clone();
+        }
+        format!(
+            "{text}. Only after one of these, release the task with `{command}`. Dismissing alone gives up the file: the \
+             resources that only the file has stay on the device when their instances leave, or are created twice"
+        )
+    }
+
     /// Formats the description and release command on one line.
     pub fn summary(&self) -> String {
-        format!("{}. Then run: {}", self.text, self.command)
+        self.advised_command().map_or_else(|| self.describe(), |command| format!("{}. Then run: {command}", self.text))
+    }
+
+    /// Introduces `text` as the reason that a task is held.
+    pub(crate) fn as_obstacle_text(&self, text: &str) -> String {
+        format!("the task is held ({}): {text}", self.reason.as_str())
     }
 }
 

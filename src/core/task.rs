@@ -10,6 +10,7 @@
 //! | [`sources`] | the latest inputs |
 //! | [`holds`] | restrictions that the coordinator has placed on tasks |
 //! | [`gate`] | all obstacles of a task |
+//! | [`next`] | what happens next to a task, and who acts |
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
@@ -50,6 +51,7 @@ mod list;
 mod log_limits;
 pub mod manual;
 pub mod members;
+pub mod next;
 pub mod obstacle;
 mod outages;
 mod outbox;
@@ -83,11 +85,13 @@ pub use conflicts::KeyConflict;
 pub use document::InputsDocument;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
+pub(crate) use holds::PushProgress;
 pub use input_changes::{ChangeAction, ChangedItem, ChangedKind, InputChange, InputChanges, InputHashes};
 pub use list::{TaskItem, TaskList};
 pub use log_limits::LogLimits;
 pub use members::MemberInput;
-pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind};
+pub use next::Next;
+pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind, retry_command};
 pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes};
 pub use report::TaskReport;
 pub use retry_policy::{Backoff, RetryPolicy};

@@ -418,7 +418,7 @@ fn mode_error(mode: &Mode, settings: &quorate_config::Settings) -> Option<String
     if let Some(ha) = &settings.cluster {
         return Some(format!(
             "-once and -inspect are for a single agent, but the configuration has a gossip block (cluster \
-             {})\nuse the running cluster instead: quorate task run NAME",
+             {})\nuse the running cluster instead: quorate task retry NAME",
             ha.cluster.name
         ));
     }

@@ -82,23 +82,19 @@ impl Lock {
             }
             None => " Such a lock is never released automatically, even if a lost run left it.",
         };
-        let id = shell_quote(&self.id);
-        LockAdvice {
-            text: format!("{}.{caveat} Release the lock only if that Terraform process has exited", self.describe()),
-            command: format!("quorate task terraform {task} -- force-unlock -force {id} && quorate task run {task}"),
-        }
+        let text = format!("{}.{caveat} Release the lock only if that Terraform process has exited", self.describe());
+        let command = format!("quorate task terraform {task} -- force-unlock -force {}", shell_quote(&self.id));
+        LockAdvice::new(task, text, Some(&command))
     }
 
     /// Returns advice for a Consul lock. The session has a 15 s TTL, which Consul may double, and a 5 s lock delay.
     pub fn advice_for_consul(&self, task: &str) -> LockAdvice {
-        LockAdvice {
-            text: format!(
-                "{}. A Consul lock expires by itself, within about 35 seconds after that Terraform process \
-                 exits or its machine dies. Then wait for the next retry, or run the task",
-                self.describe()
-            ),
-            command: format!("quorate task run {task}"),
-        }
+        let text = format!(
+            "{}. A Consul lock expires by itself, within about 35 seconds after that Terraform process \
+             exits or its machine dies. Then wait for the next retry, or start one",
+            self.describe()
+        );
+        LockAdvice::new(task, text, None)
     }
 
     fn describe(&self) -> String {
@@ -126,14 +122,11 @@ pub fn advice_for_pg(task: &str, backend: &Backend, env: &[(String, String)]) ->
          s.id = objid::bigint WHERE locktype = $$advisory$$ AND classid = 0 AND objsubid = 1 AND datname = \
          current_database() AND s.name = $${task}$$"
     );
-    LockAdvice {
-        text: "a connection to PostgreSQL holds the state lock, and `force-unlock` does not release it. A dead \
-             machine's connection lasts about two hours, unless the server has a short `tcp_keepalives_idle` \
-             (docs/terraform-state.md). If no Terraform process is using the state, terminate the connection, \
-             with PG_CONN_STR set to the backend's `conn_str`"
-            .to_owned(),
-        command: format!("psql \"$PG_CONN_STR\" -c {} && quorate task run {task}", shell_quote(&query)),
-    }
+    let text = "a connection to PostgreSQL holds the state lock, and `force-unlock` does not release it. A dead \
+                machine's connection lasts about two hours, unless the server has a short `tcp_keepalives_idle` \
+                (docs/terraform-state.md). If no Terraform process is using the state, terminate the connection, \
+                with PG_CONN_STR set to the backend's `conn_str`";
+    LockAdvice::new(task, text.to_owned(), Some(&format!("psql \"$PG_CONN_STR\" -c {}", shell_quote(&query))))
 }
 
 #[cfg(test)]

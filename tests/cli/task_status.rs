@@ -110,3 +110,15 @@ fn status_waits_briefly_for_a_new_leader_to_load_the_tasks() {
         assert_eq!(shown.contains("responding"), is_reported, "{shown}");
     }
 }
+
+#[test]
+fn a_retry_does_not_fall_back_to_a_run_on_an_older_agent() {
+    let agent = FakeApi::start(|request| match request.line().as_str() {
+        "POST /v1/tasks/web/retry" => (405, json!({"error": {"message": "'POST' in an unsupported method"}})),
+        _ => answers(request),
+    });
+    let out = agent.run(&["task", "retry", "web"]);
+    assert_eq!(out.status.code(), Some(11));
+    assert!(stderr(&out).contains("older than 0.7.0"), "{out:?}");
+    assert_eq!(agent.seen().iter().filter(|request| request.method == "POST").count(), 1);
+}

@@ -109,7 +109,7 @@ fn task_terraform_runs_terraform_subcommands_but_rejects_apply() {
     let net = Net::found("");
     let shown = net.ok("task terraform net -- state show module.net.terraform_data.login");
     assert!(shown.contains("(sensitive value)") && !shown.contains("hunter22"), "{shown}");
-    net.refused("task terraform net -- apply", "use `quorate task run`");
+    net.refused("task terraform net -- apply", "use `quorate task retry`");
 
     net.write("names", "a,b");
     assert!(net.ok("task inspect net").contains("1 to add"));

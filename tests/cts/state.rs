@@ -339,7 +339,7 @@ fn a_consul_lock_error_explains_that_the_lock_expires_automatically() {
             let obstacles = agent.get("cluster/tasks")["tasks"][0]["obstacles"].as_array()?.clone();
             obstacles.into_iter().find(|it| it["name"] == "state-locked" && it["text"].to_string().contains(holder))
         });
-        assert_eq!(obstacle["command"], "quorate task run edge");
+        assert_eq!(obstacle["command"], "quorate task retry edge");
         // The next run must initialize the directory again.
         fs::remove_file(sandbox.of("edge", ".terraform/terraform.tfstate")).ok();
     }

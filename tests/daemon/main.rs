@@ -19,6 +19,7 @@ mod pools;
 mod process;
 mod reboot;
 mod restart;
+mod retry;
 mod socket;
 mod support;
 mod syslog;

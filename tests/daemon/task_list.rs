@@ -13,7 +13,7 @@ fn piped_output_has_one_line_per_task_and_reasons_go_to_stderr() {
     let mut site = ApiSite::new(1, TASKS);
     site.bootstrap();
     let list = || site.quorate(0, None, &["task", "list"]);
-    until("the failure is explained", || stderr(&list()).contains("quorate task run fails"));
+    until("the failure is explained", || stderr(&list()).contains("quorate task retry fails"));
     assert!(site.quorate(0, None, &["pause", "-reason", "cables"]).status.success());
     let listed = list();
     let rows = stdout(&listed);

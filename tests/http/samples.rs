@@ -121,6 +121,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             discovered_instances: None,
             obstacles: Vec::new(),
             out_of_sync: None,
+            next: None,
             name: name.into(),
             enabled,
             status,

@@ -51,6 +51,7 @@ mod host;
 mod kept;
 mod leftovers;
 mod manual;
+mod next_steps;
 mod outages;
 mod pause;
 mod pools;
@@ -379,6 +380,28 @@ fn a_band_of_seeds_resolves_any_two_problems_with_the_suggested_commands() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_band_of_seeds_can_rely_on_the_next_step() {
+    let name = Scenario::ADVICE.name;
+    if requested_scenario().is_some_and(|requested| requested != name) {
+        return;
+    }
+    for seed in script_seeds(15) {
+        if let Err(violation) = next_steps::play(next_steps::LEADER, seed) {
+            panic!("{violation}\n  replay: scripts/sim --scenario {name} --seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn each_check_of_the_next_step_finds_wrong_advice() {
+    for (invariant, advisor) in next_steps::DEFECTS {
+        let is_found = (1..=30)
+            .any(|seed| next_steps::play(advisor, seed).is_err_and(|violation| violation.invariant == invariant));
+        assert!(is_found, "{invariant}");
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ impl Rejection {
                 event.revision.is_none() && event.end_time.timestamp() >= latest_revision.created_at
             }
             TaskEventKind::Ended { .. } | TaskEventKind::InSync => true,
-            TaskEventKind::Behind(behind) => behind.reason.kind == ObstacleKind::RevisionRejected,
+            TaskEventKind::Behind(behind, _) => behind.reason.kind == ObstacleKind::RevisionRejected,
             _ => false,
         };
         let latest_number = latest_revision.number;

@@ -4,11 +4,12 @@ use chrono::{DateTime, Utc};
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_core::health::ProblemKind;
+use quorate_core::task::ObstacleKind;
 
 use super::{format_names, health, vitals};
 use crate::bodies::{
-    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ProblemBody,
-    Subject,
+    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ObstacleBody,
+    ProblemBody, Subject,
 };
 
 pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
@@ -101,10 +102,13 @@ fn module_mismatch(
     tasks: &[ClusterTaskBody],
 ) -> Option<ProblemBody> {
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
-    let needs_reload =
-        |task: &ClusterTaskBody| task.obstacles.iter().any(|it| it.command.as_deref() == Some("quorate reload"));
+    let is_leader = cluster.leader.as_deref() == Some(id);
+    let is_explained = |obstacle: &ObstacleBody| match obstacle.command.as_deref() {
+        Some(command) => command == "quorate reload",
+        None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
+    };
     let mut differing_tasks = health.differing_copies.clone();
-    for task in tasks.iter().filter(|task| task.files_rolled_back || needs_reload(task)) {
+    for task in tasks.iter().filter(|task| task.files_rolled_back || task.obstacles.iter().any(is_explained)) {
         differing_tasks.retain(|name| *name != task.name);
     }
     let task = match &differing_tasks[..] {
@@ -117,10 +121,12 @@ fn module_mismatch(
             format!("the files of {id} differ from the revision of: {}; {explanation}", format_names(&differing_tasks));
         ProblemBody::warning(AttentionKind::CopiesDiffer, Subject::agent(id), text)
     };
-    if cluster.leader.as_deref() != Some(id) {
+    if !is_leader {
         return Some(problem("runs use the revision"));
     }
     let explanation = "new module edits take effect on the next run, but older files only if you deploy them, \
                        which replaces the current revision";
-    Some(problem(explanation).with_command(format!("quorate task deploy {task}")))
+    // A pause refuses the deployment.
+    let is_paused = tasks.iter().flat_map(|task| &task.obstacles).any(|obstacle| obstacle.name == ObstacleKind::Paused);
+    Some(ProblemBody { command: (!is_paused).then(|| format!("quorate task deploy {task}")), ..problem(explanation) })
 }

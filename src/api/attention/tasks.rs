@@ -16,14 +16,22 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         out_of_sync_problem(task).or_else(|| failure_problem(task)).or_else(|| pending_plan_problem(task)),
     );
     let holds = task.holds.iter().map(|it| hold(task, it));
-    let needs_operator =
-        |it: &&ObstacleBody| task.enabled && it.command.is_some() && !it.chosen && it.name != ObstacleKind::Held;
+    let needs_operator = |obstacle: &&ObstacleBody| {
+        let has_advice = obstacle.name == ObstacleKind::Guard || task.advice_for(obstacle).command.is_some();
+        task.enabled
+            && obstacle.command.is_some()
+            && has_advice
+            && !obstacle.chosen
+            && obstacle.name != ObstacleKind::Held
+    };
     let obstacles =
         task.obstacles.iter().filter(needs_operator).map(|it| obstacle_problem(AttentionKind::Obstacle, task, it));
     for problem in holds.chain(obstacles) {
         // This may be why the task is out of sync, or an already suggested command may fix both problems.
         let is_duplicate = |existing: &ProblemBody| {
-            existing.text.contains(&problem.text) || problem.obstacle.is_some() && existing.command == problem.command
+            let text = existing.obstacle.as_ref().map_or(&existing.text, |obstacle| &obstacle.text);
+            let has_same_command = problem.command.is_some() && existing.command == problem.command;
+            text.contains(&problem.text) || problem.obstacle.is_some() && has_same_command
         };
         if !problems.iter().any(is_duplicate) {
             problems.push(problem);
@@ -76,12 +84,14 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
     let is_decision = obstacle.chosen || obstacle.name.is_any(&OPERATOR_DECISIONS);
     let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
+    let advice = task.advice_for(obstacle);
     ProblemBody {
+        next: task.next.clone().filter(|next| *next == advice),
         resources: hold.into_iter().flat_map(|hold| &hold.resources).take(RESOURCES_MAX).cloned().collect(),
         severity: if is_decision { Severity::Warning } else { Severity::Critical }.into(),
-        command: obstacle.command.clone(),
+        command: advice.command,
         obstacle: Some(obstacle.clone()),
-        ..ProblemBody::warning(kind, Subject::task(&task.name), &obstacle.text)
+        ..ProblemBody::warning(kind, Subject::task(&task.name), advice.text)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
-use super::{ObstacleBody, ResourceChangeBody};
+use super::{NextBody, ObstacleBody, ResourceChangeBody};
 
 /// `GET /v1/attention`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,9 +35,12 @@ pub struct ProblemBody {
     /// When the problem started, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// The obstacle that `text` and `command` come from.
+    /// The obstacle that the problem is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<ObstacleBody>,
+    /// The task's next step, if `obstacle` is its cause. `text` and `command` then come from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextBody>,
     /// The cause of the latest error, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -56,4 +56,7 @@ pub struct ChainLink {
     /// The task's single status, as the CLI and the UI show it. Absent if an older agent responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<StatusSummary>,
+    /// What happens next. Absent if there is no leader, or the leader runs an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<super::NextBody>,
 }

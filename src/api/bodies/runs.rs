@@ -153,7 +153,7 @@ impl RunBody {
     }
 }
 
-/// `POST /v1/tasks/{name}/run`
+/// `POST /v1/tasks/{name}/run` and `POST /v1/tasks/{name}/retry`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunRequested {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ObstacleBody;
+use super::{NextBody, ObstacleBody};
 
 /// `GET /v1/wait`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct AwaitedTask {
     pub text: String,
     /// The task's obstacles, unless it is done.
     pub obstacles: Vec<ObstacleBody>,
+    /// What happens next, unless the task is done or the leader runs an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextBody>,
 }
 
 /// `GET /v1/instances/{instance}`

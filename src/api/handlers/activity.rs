@@ -10,13 +10,13 @@ use quorate_core::registry::RuntimeChange;
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{Activity, RunEvent, TaskReport};
 use quorate_core::task::sync::OutOfSync;
-use quorate_core::task::{ClearsWhen, Obstacle};
+use quorate_core::task::{ClearsWhen, Next, Obstacle};
 use quorate_report::error_summary;
 
 use super::time::{rfc3339, rfc3339_nanos};
 use super::{approve, upgrade};
 use crate::bodies::{
-    ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftSeen, HoldBody,
+    ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, NextBody,
     ObstacleBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange, TaskDirectoryBody,
 };
 use crate::task_status;
@@ -117,6 +117,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         sync: tasks.is_leader.then(|| sync_body(task.out_of_sync.as_ref())),
         obstacles: task.obstacles.iter().map(obstacle_body).collect(),
         summary: Some(task_status::summarize(task, tasks.is_leader)),
+        next: task.next.as_ref().filter(|_| tasks.is_leader).map(next_body),
     }
 }
 
@@ -127,6 +128,17 @@ pub(super) fn sync_body(behind: Option<&OutOfSync>) -> SyncBody {
         reason: behind.map(|it| obstacle_body(&it.reason)),
         needs_person: behind.is_some_and(OutOfSync::needs_attention),
         overdue: behind.is_some_and(|it| it.is_overdue),
+    }
+}
+
+pub(super) fn next_body(next: &Next) -> NextBody {
+    NextBody {
+        action: next.action.into(),
+        at: next.at.map(rfc3339_nanos),
+        actor: next.actor.into(),
+        cause: next.cause.map(Into::into),
+        text: next.text.clone(),
+        command: next.command.clone(),
     }
 }
 
@@ -183,7 +195,7 @@ pub(super) fn hold_body(hold: &Hold) -> HoldBody {
     HoldBody {
         reason: hold.reason.as_str().to_owned(),
         held: hold.blocks,
-        text: hold.text.clone(),
+        text: hold.describe(),
         command: hold.command.clone(),
         since: rfc3339(DateTime::from_timestamp_millis(hold.since_ms).unwrap_or_default()),
         run: hold.run.map(|run| run.to_string()),

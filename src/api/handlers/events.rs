@@ -143,7 +143,9 @@ fn task_event_body(
             let action = plan.decision.as_ref().map_or("waits", |it| if it.approved { "approved" } else { "rejected" });
             EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", action) }
         }
-        TaskEventKind::Behind(behind) => EventBody { why: Some(behind.reason.to_string()), ..body("sync", "behind") },
+        TaskEventKind::Behind(behind, next) => {
+            EventBody { why: Some(next.advice_for(&behind.reason).to_string()), ..body("sync", "behind") }
+        }
         TaskEventKind::InSync => body("sync", "in-sync"),
         TaskEventKind::PlanRemoved(plan) => {
             EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", "gone") }

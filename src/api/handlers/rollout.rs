@@ -10,7 +10,7 @@ use quorate_core::rollout::chain::Chains;
 use serde_json::Value;
 
 use super::access;
-use super::activity::sync_body;
+use super::activity::{next_body, sync_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiResult, json};
 use crate::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
@@ -42,6 +42,7 @@ pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
             outputs_of: spec.output_dependencies().map(ToString::to_string).collect(),
             sync: sync_body(task.out_of_sync.as_ref()),
             summary: Some(task_status::summarize(task, tasks.is_leader)),
+            next: task.next.as_ref().map(next_body),
         })
     };
     let (rollout, chain) = (&spec.run.rollout, chain.into_iter().filter_map(link).collect::<Vec<_>>());

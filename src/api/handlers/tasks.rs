@@ -118,10 +118,17 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
 
 /// `POST /v1/tasks/{name}/run`, which is not in the CTS API.
 pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let (ticket, removed_instances): (Option<u64>, Option<usize>) = context
-        .handle
-        .request(call.apply_force_flag(Request::Run { caller: call.to_caller(), task: call.task()? }))
-        .await?;
+    request_run(context, call, Request::Run { caller: call.to_caller(), task: call.task()? }).await
+}
+
+/// `POST /v1/tasks/{name}/retry`, which is not in the CTS API.
+pub(crate) async fn retry(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    request_run(context, call, Request::Retry { caller: call.to_caller(), task: call.task()? }).await
+}
+
+async fn request_run(context: &LeaderContext<'_>, call: &Call<'_>, request: Request) -> ApiResult {
+    let (ticket, removed_instances): (Option<u64>, Option<usize>) =
+        context.handle.request(call.apply_force_flag(request)).await?;
     let request = ticket.map(|it| it.to_string());
     Ok(json(StatusCode::ACCEPTED, &RunRequested { request_id: call.id(), request, removed_instances }))
 }

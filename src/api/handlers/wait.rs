@@ -10,7 +10,7 @@ use quorate_core::rollout::wait::{
 use quorate_core::task::{ObstacleKind, TaskName};
 
 use super::access;
-use super::activity::obstacle_body;
+use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
@@ -31,6 +31,12 @@ pub(crate) async fn status(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
         done: *stage == WaitStage::Done,
         text: describe(*stage, &poll.goal).to_owned(),
         obstacles: relevant_obstacles(*stage, obstacles(name, &reports)),
+        next: reports
+            .tasks
+            .get(name)
+            .filter(|_| *stage != WaitStage::Done)
+            .and_then(|task| task.next.as_ref())
+            .map(next_body),
     };
     let body = WaitBody {
         request_id: call.id(),
@@ -121,7 +127,7 @@ fn describe(stage: WaitStage, goal: &Goal) -> &'static str {
         (WaitStage::Applying, Goal::Added(_)) => "it has not added the instance yet",
         (WaitStage::Applying, Goal::Removed(_)) => "it may still have the instance",
         (WaitStage::Untriggered, _) => {
-            "the instances of its module_input wait for its next run; `quorate task run` starts one"
+            "the instances of its module_input wait for its next run; `quorate task retry` starts one"
         }
         (WaitStage::Done, _) => "done",
     }

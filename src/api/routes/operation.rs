@@ -184,6 +184,7 @@ mod tests {
         ("PATCH", "/v1/tasks/{name}", "operate task"),
         ("DELETE", "/v1/tasks/{name}", "admin task"),
         ("POST", "/v1/tasks/{name}/run", "operate task"),
+        ("POST", "/v1/tasks/{name}/retry", "operate task"),
         ("POST", "/v1/tasks/{name}/cancel", "operate task"),
         ("POST", "/v1/tasks/{name}/accept-hidden", "admin whole"),
         ("GET", "/v1/tasks/{name}/plan", "operate task"),

@@ -112,6 +112,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
             warning: None,
             current_revision: None,
         }),
+        next: None,
         source: String::new(),
         providers: Vec::new(),
         next_run: facts.contains("scheduled").then_some(now),

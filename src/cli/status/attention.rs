@@ -2,7 +2,9 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
-use quorate_api::bodies::{AttentionKind, ClusterTaskBody, ProblemBody, Severity, SummaryStatus};
+use quorate_api::bodies::{
+    AttentionKind, ClusterTaskBody, NextBody, ObstacleBody, ProblemBody, Severity, SummaryStatus,
+};
 use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
@@ -139,6 +141,10 @@ fn paragraph(
     let wrap_text = |text: String, lines_max| view.wrap(&text, INDENT, lines_max);
     let name = &problem.subject.name;
     let task = tasks.iter().find(|task| problem.kind == AttentionKind::Behind && task.name == *name);
+    let format_advice = |head: String, obstacle: &ObstacleBody| {
+        let advice = NextBody { command: problem.command.clone(), ..obstacle.advice(problem.next.as_ref()) };
+        sync::format_advice(&format!("{head} ({})", obstacle.name), &advice, TEXT_WIDTH, now)
+    };
     let mut lines = match &problem.obstacle {
         Some(obstacle) if problem.kind == AttentionKind::Behind => {
             let since = sync::format_since(problem.since.as_deref(), now);
@@ -147,11 +153,9 @@ fn paragraph(
                 Some(summary) => format!("is {}, behind", summary.status.label()),
                 None => "has been behind".to_owned(),
             };
-            sync::format_obstacle(&format!("{name} {state}{since} ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
+            format_advice(format!("{name} {state}{since}"), obstacle)
         }
-        Some(obstacle) => {
-            sync::format_obstacle(&format!("{name} has an obstacle ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
-        }
+        Some(obstacle) => format_advice(format!("{name} has an obstacle"), obstacle),
         None => {
             let subject = if problem.subject.is_task() { format!("task {name}: ") } else { String::new() };
             let since = problem.since.as_deref().and_then(|since| time::parse(since, &now));

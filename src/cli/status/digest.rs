@@ -5,9 +5,10 @@ pub(in crate::cli) mod steps;
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{
-    ActivityState, ClusterTaskBody, ObstacleBody, OpenEnum, SummaryStatus, SyncState, is_redacted_output,
+    ActivityState, ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SummaryStatus, SyncState, is_redacted_output,
 };
 use quorate_core::task::ObstacleKind;
+use quorate_core::task::next::NextAction;
 use quorate_core::task::report::LAST_RUN_FAILED;
 use quorate_report::error_summary;
 
@@ -41,6 +42,9 @@ impl<'a> Digest<'a> {
                 && (obstacle.command.is_some() || obstacle.name == ObstacleKind::SourceFailing)
                 && !obstacle.chosen
                 || task.summary.as_ref().is_some_and(|summary| summary.reason == clean(&obstacle.text))
+                || sync::out_of_sync(task)
+                    .and(task.next.as_ref())
+                    .is_some_and(|next| next.cause.as_ref() == Some(&obstacle.name))
         })
     }
 
@@ -69,7 +73,8 @@ impl<'a> Digest<'a> {
         // Until its first failing run finishes, only the summary has the cause.
         let error = error.or_else(|| task.summary.as_ref()?.error.as_deref().map(clean));
         let unexplained = obstacles.iter().filter(|it| it.name != ObstacleKind::Retry || error.is_none());
-        let mut reasons: Vec<String> = unexplained.filter_map(|it| describe(it)).collect();
+        let mut reasons: Vec<String> =
+            unexplained.filter_map(|obstacle| describe(&task.advice_for(obstacle))).collect();
         if task.summary.is_none() && task.sync.is_none() {
             reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
         }
@@ -176,6 +181,15 @@ impl<'a> Digest<'a> {
         join(self.reasons.iter().cloned().chain(self.outlook()))
     }
 
+    /// Returns the next step of a task that has an obstacle to show. Without one from the agent, the first obstacle decides.
+    fn next_step(&self) -> Option<NextBody> {
+        let first = self.obstacles.first()?;
+        self.task.next.clone().or_else(|| {
+            let next_retry = self.task.next_retry.clone().filter(|_| first.name == ObstacleKind::Failed);
+            Some(NextBody { at: first.until.clone().or(next_retry), ..first.advice(None) })
+        })
+    }
+
     fn outlook(&self) -> Option<String> {
         let (task, is_failing) = (self.task, self.status == SummaryStatus::Failing);
         let remaining = |until: &str| Some(time::format_rough(time::parse(until, &self.now)? - self.now));
@@ -190,15 +204,11 @@ impl<'a> Digest<'a> {
                 _ => format!("a run is in progress{progress}"),
             });
         }
-        match self.obstacles.first() {
-            Some(obstacle) => {
-                let verb = if obstacle.name.is_any(&[ObstacleKind::Failed, ObstacleKind::Retry, ObstacleKind::Parked]) {
-                    "retries"
-                } else {
-                    "resumes"
-                };
-                let next_retry = task.next_retry.as_deref().filter(|_| obstacle.name == ObstacleKind::Failed);
-                Some(format!("{verb} in {}", remaining(obstacle.until.as_deref().or(next_retry)?)?))
+        match self.next_step() {
+            Some(next) => {
+                let is_retry = next.action.is_any(&[NextAction::Retry, NextAction::PushState])
+                    || next.is_caused_by(&[ObstacleKind::Failed]);
+                Some(format!("{} in {}", if is_retry { "retries" } else { "resumes" }, remaining(next.at.as_deref()?)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,
             None if is_failing => Some(format!("retries in {}", remaining(task.next_retry.as_deref()?)?)),
@@ -213,15 +223,15 @@ fn join(parts: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Returns what an obstacle adds to the status and to the screen's pause notice.
-fn describe(obstacle: &ObstacleBody) -> Option<String> {
-    let text = match obstacle.name.known() {
+fn describe(advice: &NextBody) -> Option<String> {
+    let text = match advice.cause.as_ref()?.known() {
         Some(ObstacleKind::Disabled | ObstacleKind::Running) => "",
         Some(ObstacleKind::Paused) => "paused",
         Some(ObstacleKind::Retry) => "an attempt failed",
         Some(ObstacleKind::Failed) => {
-            obstacle.text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
+            advice.text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
         }
-        _ => &obstacle.text,
+        _ => &advice.text,
     };
     (!text.is_empty()).then(|| clean(text))
 }

@@ -90,6 +90,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         directory: None,
         sync: None,
         summary: None,
+        next: None,
         obstacles: Vec::new(),
         name: name.to_owned(),
         status: OpenEnum::parse(status),

@@ -23,7 +23,8 @@ pub(in crate::cli) fn style(status: &OpenEnum<SummaryStatus>) -> Style {
 /// Explains why a task is blocked, unless the obstacle that keeps it out of sync already does.
 pub(super) fn blocked_note(task: &ClusterTaskBody) -> Option<String> {
     let summary = task.summary.as_ref().filter(|summary| summary.status == SummaryStatus::Blocked)?;
-    let is_explained = super::sync::reason(task)?.text.split_whitespace().eq(summary.reason.split_whitespace());
+    let advice = task.advice_for(super::sync::reason(task)?);
+    let is_explained = advice.text.split_whitespace().eq(summary.reason.split_whitespace());
     (!is_explained).then(|| format!("Blocked: {}", summary.reason))
 }
 

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ClusterTaskBody, ObstacleBody, SummaryStatus, SyncBody, SyncState};
+use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, SummaryStatus, SyncBody, SyncState};
 use quorate_core::task::ObstacleKind;
+use quorate_core::task::next::{Actor, NextAction};
 
 use super::super::color::{Style, clean};
 use super::super::table::{Cell, wrap};
@@ -66,40 +67,47 @@ pub(super) fn format_since(timestamp: Option<&str>, now: DateTime<FixedOffset>) 
     })
 }
 
-/// Explains why a task is out of sync, in lines of this width. The first line starts with `subject`.
-pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now: DateTime<FixedOffset>) -> Vec<String> {
-    let head = format!("{subject}behind{}", format_since(sync.since.as_deref(), now));
+/// Explains why a task is out of sync, in lines of this width.
+pub(in crate::cli) fn explain(
+    sync: &SyncBody,
+    next: Option<&NextBody>,
+    width: usize,
+    now: DateTime<FixedOffset>,
+) -> Vec<String> {
+    let head = format!("behind{}", format_since(sync.since.as_deref(), now));
     match &sync.reason {
         // The text already says that a run is in progress, so the obstacle's name would only repeat it.
         Some(reason) if reason.name == ObstacleKind::Running => {
             wrap(&clean(&format!("{head}: {}", reason.text)), width, usize::MAX)
         }
-        Some(reason) => format_obstacle(&format!("{head} ({})", reason.name), reason, width, now),
+        Some(reason) => format_advice(&format!("{head} ({})", reason.name), &reason.advice(next), width, now),
         None => vec![clean(&head)],
     }
 }
 
-/// Formats an obstacle as `head: text`, followed by the time or the command that clears it. Nothing is truncated, and the
+/// Formats the advice for an obstacle as `head: text`, followed by its time and command. Nothing is truncated, and the
 /// command is not wrapped, so that it can be copied.
-pub(in crate::cli) fn format_obstacle(
+pub(in crate::cli) fn format_advice(
     head: &str,
-    obstacle: &ObstacleBody,
+    advice: &NextBody,
     width: usize,
     now: DateTime<FixedOffset>,
 ) -> Vec<String> {
     let wrap_text = |text: &str| wrap(&clean(text), width, usize::MAX);
-    let mut lines = wrap_text(&format!("{head}: {}", obstacle.text));
+    let mut lines = wrap_text(&format!("{head}: {}", advice.text));
     if lines.len() > 1 {
-        lines = [wrap_text(&format!("{head}:")), wrap_text(&obstacle.text)].concat();
+        lines = [wrap_text(&format!("{head}:")), wrap_text(&advice.text)].concat();
     }
-    if let Some(command) = &obstacle.command {
-        lines.push(format!("To continue, run: {}", clean(command)));
-    } else if let Some(timestamp) = obstacle.until.as_deref().and_then(|until| time::parse(until, &now)) {
-        lines.push(format!(
-            "Resumes at {} (in {})",
-            time::format_time(timestamp, now),
-            time::format_duration(timestamp - now)
-        ));
+    if let Some(at) = advice.at.as_deref().and_then(|at| time::parse(at, &now)) {
+        let verb = if advice.action == NextAction::PushState { "Tries again" } else { "Resumes" };
+        lines.push(format!("{verb} at {} (in {})", time::format_time(at, now), time::format_duration(at - now)));
     }
+    lines.extend(command_line(advice));
     lines
+}
+
+/// Returns the sentence that ends with the advised command.
+pub(in crate::cli) fn command_line(advice: &NextBody) -> Option<String> {
+    let purpose = if advice.actor == Actor::Agent { "To run it sooner" } else { "To continue" };
+    Some(format!("{purpose}, run: {}", clean(advice.command.as_deref()?)))
 }

@@ -61,7 +61,7 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
 pub(in super::super) struct ApproveArgs {
     #[command(flatten)]
     decide: DecideArgs,
-    /// Stream the run's log until it finishes. Exits with 0 if the plan was applied, or 11 if not
+    /// Stream the run's log until it finishes. Exits with 0 if the plan was applied, or 11 if it was not or needs an operator
     #[arg(long)]
     wait: bool,
 }

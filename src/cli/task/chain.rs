@@ -34,12 +34,13 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, now: DateTime<FixedO
         };
         table.row(vec![plain("-> ".repeat(depth) + &link.name), state, plain(links.join("; "))]);
         if is_behind && !view.is_terminal {
-            table.lines(style, sync::explain("", &link.sync, WIDTH - 4, now));
+            table.lines(style, sync::explain(&link.sync, link.next.as_ref(), WIDTH - 4, now));
         } else if let Some(reason) = link.sync.reason.as_ref().filter(|_| link.name != shown_task) {
             let error = link.summary.as_ref().and_then(|summary| summary.error.as_ref());
             let error = error.map(|error| format!(": {error}")).unwrap_or_default();
-            let command = reason.command.as_ref().map(|it| format!("; to continue, run `{it}`")).unwrap_or_default();
-            table.note(style, &format!("{}{error}{command}", reason.text), usize::MAX);
+            let advice = reason.advice(link.next.as_ref());
+            let command = advice.command.map(|command| format!("; to continue, run `{command}`")).unwrap_or_default();
+            table.note(style, &format!("{}{error}{command}", advice.text), usize::MAX);
         }
     }
     if !view.is_terminal {

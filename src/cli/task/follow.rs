@@ -1,10 +1,10 @@
-//! Follows a requested run until it finishes, including across leader changes.
+//! Follows a requested run until it finishes or needs an operator, including across leader changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::Endpoint;
-use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, OpenEnum, RunBody, Runs};
+use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, NextBody, OpenEnum, RunBody, Runs};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
@@ -18,6 +18,7 @@ use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::interrupt::InterruptWarning;
 use crate::cli::output::{Failure, print_stderr};
+use crate::cli::status::sync;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to keep following a run while no leader responds.
@@ -113,18 +114,29 @@ pub(super) fn follow(
             (None, Some(ActivityState::Idle)) if idle_polls > IDLE_POLLS_MAX => {
                 return Err(to_failure("no run matches the request: see 'task show'".to_owned()));
             }
-            (None, Some(ActivityState::Waiting)) if last_wait_reason != task.activity.why => {
-                last_wait_reason = task.activity.why;
-                print_stderr(&format!(
-                    "==> Task '{}' is pending: {}",
-                    clean(name),
-                    clean(last_wait_reason.as_deref().unwrap_or_default())
-                ));
+            (None, Some(ActivityState::Waiting)) => {
+                let reason = task.next.as_ref().and_then(describe).or(task.activity.why).unwrap_or_default();
+                if task.next.as_ref().is_some_and(NextBody::ends_wait) {
+                    return Err(to_failure(format!(
+                        "it needs an operator. The request stays pending\n{}",
+                        clean(&reason)
+                    )));
+                }
+                if last_wait_reason.as_ref() != Some(&reason) {
+                    print_stderr(&format!("==> Task '{}' is pending: {}", clean(name), clean(&reason)));
+                    last_wait_reason = Some(reason);
+                }
             }
             _ => {}
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Formats why a task waits on one line.
+fn describe(next: &NextBody) -> Option<String> {
+    let command = sync::command_line(next).map(|line| format!(". {line}")).unwrap_or_default();
+    Some(format!("{}: {}{command}", next.cause.as_ref()?, next.text))
 }
 
 /// Fails if a task's latest revision is still rejected after the given run. In that case the previous revision serves

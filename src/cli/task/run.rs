@@ -1,13 +1,15 @@
-//! `quorate task run`: requests a run, and with `-wait` follows it until it finishes.
+//! `quorate task run` and `task retry`: requests a run, and with `-wait` follows it until it finishes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
+use quorate_api::Endpoint;
 use quorate_api::bodies::{RunBody, RunText};
-use quorate_api::endpoints::RUN_TASK;
+use quorate_api::endpoints::{RETRY_TASK, RUN_TASK};
 use quorate_core::task::ObstacleKind;
 use quorate_core::task::report::RunResult;
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use super::super::address::Address;
@@ -22,14 +24,51 @@ use super::follow::{RequestedRun, check_not_rejected, follow};
 use super::logs;
 use super::names::{has_pattern, single_task_name};
 
-/// Flags of `task run`.
+/// The command that requests the run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verb {
+    /// Overrides a tripped guard.
+    Run,
+    /// Overrides no guard.
+    Retry,
+}
+
+impl Verb {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Run => "run",
+            Self::Retry => "retry",
+        }
+    }
+
+    fn endpoint(self, name: &str, force: &Force) -> Endpoint {
+        force.apply_to(match self {
+            Self::Run => RUN_TASK.with_path_param(name),
+            Self::Retry => RETRY_TASK.with_path_param(name),
+        })
+    }
+
+    /// Describes a refused request. An older agent treats `retry` as part of the task's name, for which it has no `POST`.
+    fn explain(self, error: &ClientError) -> String {
+        match error {
+            ClientError::Api { status: StatusCode::METHOD_NOT_ALLOWED, .. } if self == Self::Retry => {
+                "nothing was requested, because the leader or this agent is older than 0.7.0: upgrade it. `task run` works there, \
+                 but overrides a guard, so first check that `task show` lists none"
+                    .to_owned()
+            }
+            error => error.to_string(),
+        }
+    }
+}
+
+/// Flags of `task run` and `task retry`.
 #[derive(Debug, Args)]
 pub(in super::super) struct RunArgs {
     #[command(flatten)]
     force: Force,
     #[command(flatten)]
     address: Address,
-    /// Stream the run's log until it finishes. Exits with 0 if the run succeeded, or 11 if not
+    /// Stream the run's log until it finishes. Exits with 0 if the run succeeded, or 11 if it failed or needs an operator
     #[arg(long)]
     wait: bool,
     /// Output in JSON format. With -wait, prints the run's result instead of its log
@@ -42,15 +81,17 @@ pub(in super::super) struct RunArgs {
     names: Vec<String>,
 }
 
-pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
     if has_pattern(&args.names) {
-        return run_all(args);
+        return run_all(args, verb);
     }
-    let name = single_task_name(&args.names, "run")?;
+    let name = single_task_name(&args.names, verb.as_str())?;
     let client = Client::new(&args.address)?;
     let display_name = clean(name);
-    let to_failure = |error: ClientError| Failure::new(format!("unable to run '{display_name}'\n{error}"));
-    let endpoint = args.force.apply_to(RUN_TASK.with_path_param(name));
+    let to_failure = |error: ClientError| {
+        Failure::new(format!("unable to {} '{display_name}'\n{}", verb.as_str(), verb.explain(&error)))
+    };
+    let endpoint = verb.endpoint(name, &args.force);
     let print_override_note = |response: &Value| {
         override_note(response).map_or(Ok(()), |note| print_message(args.json, &format!("==> {note}\n")))
     };
@@ -83,11 +124,11 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
 }
 
 /// Requests all runs before it waits for any, so that the leader decides their order.
-fn run_all(args: &RunArgs) -> Result<(), Failure> {
+fn run_all(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let mut guarded = Vec::new();
-    let mut batch = Batch::select(&client, &args.names, "run", args.json, |task| {
-        if task.enabled && task.obstacles.iter().any(|it| it.name == ObstacleKind::Guard) {
+    let mut batch = Batch::select(&client, &args.names, verb.as_str(), args.json, |task| {
+        if verb == Verb::Run && task.enabled && task.obstacles.iter().any(|it| it.name == ObstacleKind::Guard) {
             guarded.push(clean(&task.name));
         }
         (!task.enabled).then_some("disabled")
@@ -100,7 +141,8 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let requested_runs = Mutex::new(BTreeMap::new());
     let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
     batch.run_step(|name, _| {
-        let requested_run = RequestedRun::send(&client, name, args.force.apply_to(RUN_TASK.with_path_param(name)))?;
+        let requested_run = RequestedRun::send(&client, name, verb.endpoint(name, &args.force))
+            .map_err(|error| Failure::new(verb.explain(&error)))?;
         let details = override_note(&requested_run.response).map(|note| format!("    {note}\n")).unwrap_or_default();
         let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);

@@ -119,7 +119,9 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
     let pending_tasks = body.tasks.iter().filter(|task| !task.done);
     pending_tasks
         .map(|task| match task.obstacles.first() {
-            Some(obstacle) => format!("task '{}': {} ({})", task.name, task.text, obstacle.text),
+            Some(obstacle) => {
+                format!("task '{}': {} ({})", task.name, task.text, obstacle.advice(task.next.as_ref()).text)
+            }
             None => format!("task '{}': {}", task.name, task.text),
         })
         .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
@@ -150,10 +152,14 @@ fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
     let now = clock::wall().fixed_offset();
     for task in body.tasks.iter().filter(|task| !task.done) {
         lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
-        let obstacles = task
-            .obstacles
-            .iter()
-            .flat_map(|it| sync::format_obstacle(&format!("obstacle: {}", it.name), it, WIDTH - 8, now));
+        let obstacles = task.obstacles.iter().flat_map(|obstacle| {
+            sync::format_advice(
+                &format!("obstacle: {}", obstacle.name),
+                &obstacle.advice(task.next.as_ref()),
+                WIDTH - 8,
+                now,
+            )
+        });
         lines.extend(obstacles.map(|line| format!("    {line}")));
     }
     lines.join("\n")

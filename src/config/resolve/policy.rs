@@ -78,15 +78,16 @@ pub(super) fn check_backoff(task: &RawTask, spec: &TaskSpec, problems: &mut Diag
     let RetryLater { enabled, base, cap } = spec.run.retry_later;
     problems.add(match RetryPolicy::of(spec).backoff() {
         Backoff::Default => {
-            let message = "a backoff of 1m to 1h needs `retry_later = true`; without it, this task's backoff is 10s to 5m";
+            let message =
+                "a backoff of 1m to 1h needs `retry_later = true`; without it, this task's backoff is 10s to 5m";
             warning(message, "has no effect").help("set retry_later = true")
         }
-        Backoff::None => {
-            warning("this task does not run again automatically after a failure", "never used").help("set retry_later = true")
-        }
+        Backoff::None => warning("this task does not run again automatically after a failure", "never used")
+            .help("set retry_later = true"),
         Backoff::Stored if raw.retry_later_base.is_none() && enabled.is_none() && spec.park.is_none() => {
             let (base, cap) = (show(base), show(cap));
-            let message = format!("`retry_later_cap` alone makes this task's backoff {base} to {cap}, instead of 10s to 5m");
+            let message =
+                format!("`retry_later_cap` alone makes this task's backoff {base} to {cap}, instead of 10s to 5m");
             warning(&message, "also changes the first delay").help("remove it, or also set `retry_later_base`")
         }
         Backoff::Stored => return,

@@ -11,7 +11,7 @@ use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
 use crate::registry::Submission;
-use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
+use crate::task::{AcceptedLoss, Next, Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
 
 /// The maximum number of retries for an inspection whose executor rejects it or is lost.
 const MAX_INSPECTION_RETRIES: u8 = 8;
@@ -224,13 +224,22 @@ fn clean_up_one_off(task: &TaskName, cx: &mut Context<'_>) {
 
 /// Stores the request for the run with this ticket.
 pub(super) fn store_request(task: &TaskName, ticket: u64, caller: &Caller, cx: &mut Context<'_>) {
+    store_request_with_loss(task, ticket, cx.state.tasks.view().accepted_loss(task).cloned(), caller, cx);
+}
+
+/// Stores a request and the loss of instances that it accepts. Without one, the next leader accepts any loss.
+pub(super) fn store_request_with_loss(
+    task: &TaskName,
+    ticket: u64,
+    loss: Option<AcceptedLoss>,
+    caller: &Caller,
+    cx: &mut Context<'_>,
+) {
     let state = &mut *cx.state;
     let requested_by = Some(caller.to_stored());
     state.term.entry(task).request_tickets.insert(ticket);
     state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, requested_by })]);
-    state
-        .recorder
-        .write(state.tasks.view().accepted_loss(task).map(|loss| ACCEPTED_LOSS.put(task, &(ticket, loss.clone()))));
+    state.recorder.write(loss.map(|loss| ACCEPTED_LOSS.put(task, &(ticket, loss))));
     cx.apply_force(task, ticket);
 }
 
@@ -284,11 +293,17 @@ pub(super) fn respond_blocked(state: &mut State) {
 impl Waiter {
     /// Returns why the run may not start for hours, if that is the case.
     fn blocked_reason(&self, state: &State) -> Option<String> {
-        let obstacle = state.tasks.view().long_lived_obstacle(&self.task).map(ToString::to_string);
-        if obstacle.is_some() || self.deployment.is_none() {
-            return obstacle;
+        let tasks = state.tasks.view();
+        if let Some(obstacle) = tasks.long_lived_obstacle(&self.task) {
+            return Some(tasks.advice_for(&self.task, obstacle).to_string());
         }
-        state.tasks.view().stall_reason(&self.task)
+        // A hold can be placed before the run that caused it has reported its result.
+        let next = if tasks.has_run(&self.task) { None } else { tasks.next(&self.task) };
+        match next.filter(Next::ends_wait).and_then(|next| next.as_obstacle()) {
+            Some(obstacle) => Some(obstacle.to_string()),
+            None if self.deployment.is_some() => tasks.stall_reason(&self.task),
+            None => None,
+        }
     }
 
     /// Responds to the caller with the run's outcome.
@@ -301,9 +316,9 @@ impl Waiter {
             (None, DeployOutcome::Failed(reason)) => {
                 Err(ChangeError::Failed(format!("Unable to run the task: {reason}")))
             }
-            (None, DeployOutcome::Blocked(reason)) => {
-                Err(ChangeError::Conflict(format!("the requested run is waiting: {reason}")))
-            }
+            (None, DeployOutcome::Blocked(reason)) => Err(ChangeError::Conflict(format!(
+                "the request stays pending, but the requested run is waiting: {reason}"
+            ))),
             (None, _) => Ok(ChangeResponse::Done),
         };
         state.respond(self.caller, result);

@@ -3,7 +3,7 @@
 //! As in CTS, a module is initialized and validated before its task is created or enabled. With `run=now`, a new task
 //! must also run successfully first.
 
-use super::callers::{RequestProgress, rejected_revision, start_one_off, store_request};
+use super::callers::{RequestProgress, rejected_revision, start_one_off, store_request, store_request_with_loss};
 use super::context::Context;
 use super::pending_requests::OneOffPurpose;
 use super::state::State;
@@ -14,7 +14,7 @@ use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange};
 use crate::registry::Source;
 use crate::rules::Rule;
-use crate::task::{RunKind, TaskError, TaskName};
+use crate::task::{AcceptedLoss, RunKind, TaskError, TaskName};
 
 /// Performs the first step of a request on the leader. On error, nothing is changed.
 pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
@@ -40,6 +40,11 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
+        }
+        Request::Retry { caller, task } => {
+            let ticket = request_retry(&task, &caller, cx)?;
+            retry_rejected(&task, cx);
+            Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals: None }))
         }
         // An operator has not asked for the push, and cannot know when the next one starts.
         Request::Manual { task, .. } | Request::Inspect { task } if super::state_pushes::is_active(&task, cx.state) => {
@@ -214,6 +219,17 @@ fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result
     Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
 }
 
+/// Like [`request_run`], for a run that overrides no guard under this leader or the next.
+fn request_retry(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
+    cx.task(task)?;
+    if let Some(guard) = cx.state.tasks.view().blocking_guard(task) {
+        return Err(ChangeError::blocked_by(task, &guard.without_override(task)));
+    }
+    let ticket = cx.state.tasks.requests().retry(task, Some(caller.to_stored()), cx.state.time.moment())?;
+    store_request_with_loss(task, ticket, Some(AcceptedLoss::Nothing), caller, cx);
+    Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
+}
+
 /// Rejects a request whose run would be blocked by a long-lived obstacle. Requests for unknown tasks are rejected
 /// later.
 fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeError> {
@@ -224,9 +240,10 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
             super::rollout::check_definition(spec, state)?;
             state.admit(spec, RunKind::FirstApply, force)
         }
-        Request::Run { task, .. } if state.tasks.view().suggests_command(task, "run") => admit_decision(task, state),
-        Request::Run { task, .. } => check(task, RunKind::Apply),
-
+        Request::Run { task, .. } | Request::Retry { task, .. } if state.tasks.view().needs_run_request(task) => {
+            admit_decision(task, state)
+        }
+        Request::Run { task, .. } | Request::Retry { task, .. } => check(task, RunKind::Apply),
         Request::Manual {
             task, run: run @ crate::task::manual::ManualRun::Destroy { deletes_task: true, .. }, ..
         } => super::rollout::check_removal(task, state).and_then(|()| check(task, run.kind())),

@@ -342,7 +342,7 @@ fn check_plan_undecided(task: &TaskName, latest_plan: &PlanView, plan: RunId) ->
         }
         Some(ApprovalDecision { by, .. }) => {
             format!(
-                "plan {plan} of task '{task}' was rejected by {by}: run `quorate task run {task}` to generate a new one"
+                "plan {plan} of task '{task}' was rejected by {by}: run `quorate task retry {task}` to generate a new one"
             )
         }
     };

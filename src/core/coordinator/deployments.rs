@@ -291,9 +291,7 @@ fn store_and_run(
     let new_revision = registry.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
     let spec = registry.spec_of(&new_revision);
     let skip_reason = reason_not_to_run(&spec);
-    let is_suggested =
-        ["rollback", "deploy"].iter().any(|subcommand| cx.state.tasks.view().suggests_command(task, subcommand));
-    if skip_reason.is_none() && !is_suggested {
+    if skip_reason.is_none() && !cx.state.tasks.view().needs_deployment(task) {
         // A new revision may clear other obstacles, so only a pause rejects it. A suggested command works even during a
         // pause.
         let blockers = cx.state.tasks.view().request_blockers(&spec, RunKind::Apply, cx.force, now);

@@ -23,12 +23,12 @@ use quorate_proto::{Epoch, MemberId};
 use super::Snapshot;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberChange;
-use crate::hold::Hold;
+use crate::hold::{Hold, PushStatus};
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, EVENTS_SHOWN, RunEvent, RunResult};
 use crate::task::sync::OutOfSync;
-use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
+use crate::task::{Next, Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
 
 /// The maximum number of end events that a new leader replays.
 const MAX_REPLAYED_EVENTS: usize = 500;
@@ -61,7 +61,7 @@ pub enum TaskEventKind {
     },
     /// Drift was detected or resolved.
     Drift(DriftState),
-    /// A hold or warning was placed on the task.
+    /// A hold or warning was placed on the task, or the leader's push of an unsaved state now needs an operator.
     Held(Hold),
     /// A hold or warning was released.
     Released(Hold),
@@ -70,8 +70,8 @@ pub enum TaskEventKind {
     /// The plan was removed: it was applied, a run found nothing that needs approval, or the task's review settings
     /// changed.
     PlanRemoved(Arc<PlanView>),
-    /// The task is out of sync, and either needs attention or has exceeded `warn_behind`.
-    Behind(OutOfSync),
+    /// The task is out of sync, and either needs attention or has exceeded `warn_behind`. Contains its next step.
+    Behind(OutOfSync, Next),
     /// A task that was reported as out of sync is in sync again.
     InSync,
 }
@@ -271,7 +271,10 @@ impl Events {
             !holds.iter().any(|it| (it.reason, it.since_ms, it.run) == (hold.reason, hold.since_ms, hold.run))
         };
         let released = before.iter().filter(|hold| is_missing(after, hold)).cloned().map(TaskEventKind::Released);
-        let placed = after.iter().filter(|hold| is_missing(before, hold)).cloned().map(TaskEventKind::Held);
+        let is_news = |hold: &&Hold| {
+            is_missing(before, hold) || hold.push_status() == Some(PushStatus::Abandoned) && !before.contains(hold)
+        };
+        let placed = after.iter().filter(is_news).cloned().map(TaskEventKind::Held);
         for kind in released.chain(placed) {
             self.enqueue(task, kind);
         }

@@ -24,7 +24,7 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
     let task = &revision.spec.name;
     let is_candidate = revision.number > state.registry.entry(task).record.current;
     let retry_command =
-        if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task run {task}`") };
+        if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task retry {task}`") };
     let tasks = state.tasks.view();
     let commands = if tasks.has_other_executor(&revision.spec, agent, state.time.now.mono) {
         format!("`quorate drain {agent}`, then {retry_command}")

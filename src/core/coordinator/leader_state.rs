@@ -54,6 +54,7 @@ pub(super) struct PushSchedule {
     /// How many attempts have settled nothing.
     pub(super) attempts: usize,
     pub(super) active: Option<ActivePush>,
+    pub(super) progress: crate::task::PushProgress,
 }
 
 /// A run that pushes an unsaved state.

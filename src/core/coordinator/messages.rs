@@ -115,6 +115,8 @@ pub enum Request {
     SetEnabled { caller: Caller, task: TaskName, enabled: bool, run: RunMode },
     /// Run a task. The response does not wait for the run.
     Run { caller: Caller, task: TaskName },
+    /// Like [`Self::Run`], without overriding the task's guards.
+    Retry { caller: Caller, task: TaskName },
     /// Run Terraform manually for a task. The response waits for the run to finish.
     Manual { caller: Caller, task: TaskName, run: ManualRun },
     /// Report that an operator is about to replace or delete a task's Terraform state. The task need not exist.
@@ -190,7 +192,7 @@ pub enum ChangeResponse {
     Manual(RunId, ManualResult),
     /// The response to [`Request::Cancel`].
     Cancelled(CancellationReport),
-    /// The response to [`Request::Run`].
+    /// The response to [`Request::Run`] and [`Request::Retry`].
     RunRequested {
         /// Identifies the run. `None` if the cluster version does not store tickets.
         ticket: Option<u64>,

@@ -392,7 +392,8 @@ impl State {
     /// Rejects a run request that a long-lived obstacle would block.
     pub(super) fn admit(&self, spec: &TaskSpec, run: RunKind, force: bool) -> Result<(), ChangeError> {
         let blockers = self.tasks.view().request_blockers(spec, run, force, self.time.moment());
-        blockers.first().map_or(Ok(()), |obstacle| Err(ChangeError::blocked_by(&spec.name, obstacle)))
+        let Some(obstacle) = blockers.first() else { return Ok(()) };
+        Err(ChangeError::blocked_by(&spec.name, &self.tasks.view().advice_for(&spec.name, obstacle)))
     }
 
     /// Blocks the tasks with a record that this agent cannot decode.

@@ -11,11 +11,11 @@ use tracing::{info, warn};
 use super::context::Context;
 use super::leader_state::ActivePush;
 use super::state::State;
-use super::{OneOffResult, workspaces};
+use super::{OneOffResult, TaskEventKind, workspaces};
 use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange};
 use crate::task::manual::{ManualResult, ManualRun};
-use crate::task::{Outcome, RunId, TaskName};
+use crate::task::{Outcome, PushProgress, RunId, TaskName};
 use crate::workspace::unsaved::PushResult;
 
 /// The delay after a failed attempt grows by this much each time, up to [`RETRY_DELAY`].
@@ -42,14 +42,19 @@ pub(super) fn advance(cx: &mut Context<'_>) {
                     cx.runs.cancel(push.run, "cancelled because the hold was released", Some(Duration::ZERO), cx.state);
                 }
             }
-            None if holds.is_empty() || !workspaces::stores_state_locations(cx.state) => continue,
+            None if holds.is_empty() || !workspaces::stores_state_locations(cx.state) => {
+                cx.state.tasks.obstacles().set_push(&task, None);
+                continue;
+            }
             None if schedule.due_at <= now => {
+                schedule.progress.next_attempt = None;
                 schedule.due_at = now + BUSY_DELAY;
                 // An agent that is down must not keep another's file waiting.
                 schedule.active = start(&task, &holds[schedule.attempts % holds.len()], cx);
             }
             _ => {}
         }
+        cx.state.tasks.obstacles().set_push(&task, Some(&schedule.progress));
         cx.state.term.pushes.insert(task, schedule);
     }
 }
@@ -80,18 +85,30 @@ pub(super) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
     if !stands(&hold, &state.unsaved_holds(&task)) {
         return;
     }
-    let delay = if let Some(OneOffResult::Manual(ManualResult::Unsaved(result))) = result {
-        handle_result(&task, hold, result, state)
-    } else {
-        let reason = outcome.result().1.unwrap_or_default();
-        warn!(task = task.as_str(), reason, "failed to push an unsaved state, will retry");
-        let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
-        if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
+    let mut locked = None;
+    let delay = match result {
+        Some(OneOffResult::Manual(ManualResult::Unsaved(PushResult::Locked(lock)))) => {
+            locked = lock.release_command(&task).and_then(|command| hold.with_lock(&lock.text, command));
+            retry_delay(&task, &lock.text, attempts)
+        }
+        Some(OneOffResult::Manual(ManualResult::Unsaved(result))) => handle_result(&task, hold, result, state),
+        _ => retry_delay(&task, &outcome.result().1.unwrap_or_default(), attempts),
     };
     let has_others = state.unsaved_holds(&task).len() > 1;
-    if let Some(schedule) = state.term.pushes.get_mut(&task) {
-        schedule.due_at = state.time.now.mono + if has_others { delay.min(LONG_OUTAGE_DELAY) } else { delay };
+    let due_at = state.time.moment().plus(if has_others { delay.min(LONG_OUTAGE_DELAY) } else { delay });
+    let Some(schedule) = state.term.pushes.get_mut(&task) else { return };
+    if let Some(hold) = locked.as_ref().filter(|hold| schedule.progress.locked.as_ref() != Some(hold)) {
+        state.events.enqueue(&task, TaskEventKind::Held(hold.clone()));
     }
+    schedule.due_at = due_at.mono;
+    schedule.progress = PushProgress { next_attempt: Some(due_at.wall), locked };
+}
+
+/// Logs a failed attempt, and returns the delay until the next one.
+fn retry_delay(task: &TaskName, reason: &str, attempts: usize) -> Duration {
+    warn!(task = task.as_str(), reason, "failed to push an unsaved state, will retry");
+    let steps = u32::try_from(attempts).unwrap_or(u32::MAX);
+    if attempts > FREQUENT_ATTEMPTS { LONG_OUTAGE_DELAY } else { RETRY_DELAY.min(RETRY_STEP * steps) }
 }
 
 /// Changes the hold for a file that was compared with the backend's state. Returns the delay until the next attempt.

@@ -19,7 +19,7 @@ use crate::state::holds::Replacement;
 use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::actions::PendingActions;
-use crate::workspace::usage::Claim;
+use crate::workspace::usage::{Claim, LockAdvice};
 use crate::workspace::{SearchWarnings, Workspace, adoption_advice};
 
 /// Loads the stored locations and releases the holds for missing state. This leader may use a different backend, so its
@@ -110,7 +110,9 @@ fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
     publish_warnings(task, workspace.warnings.clone(), state);
     match &workspace.usage.blocked_by {
         Some(lock) => {
-            state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(&lock.command, &lock.text));
+            // An executor on an earlier release advises `task run`, which overrides guards.
+            let LockAdvice { text, command } = LockAdvice::new(task, lock.text.clone(), lock.release_command(task));
+            state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(command, text));
         }
         None => state.tasks.obstacles().clear_obstacle(task, ObstacleKind::StateLocked),
     }

@@ -177,12 +177,10 @@ impl PlanView {
                 format!("a plan ({summary}) is waiting for approval"),
             )),
             Some(ApprovalDecision { approved: true, .. }) => None,
-            Some(ApprovalDecision { by, .. }) => {
-                Some(ObstacleKind::Rejected.cleared_by(
-                    format!("quorate task run {task}"),
-                    format!("the plan ({summary}) was rejected by {by}"),
-                ))
-            }
+            Some(ApprovalDecision { by, .. }) => Some(
+                ObstacleKind::Rejected
+                    .cleared_by(crate::task::retry_command(task), format!("the plan ({summary}) was rejected by {by}")),
+            ),
         }
     }
 

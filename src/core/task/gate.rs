@@ -12,7 +12,7 @@ use super::scheduler::Scheduler;
 use super::sources::Sources;
 use super::task_state::{BufferState, Moment, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
-use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards, keep};
+use super::{Next, Obstacle, ObstacleKind, Outcome, RunKind, TaskName, TaskReport, Trigger, guards, keep, next};
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
@@ -58,7 +58,7 @@ pub(super) fn update(
     has_changed
 }
 
-impl Gate<'_> {
+impl<'g> Gate<'g> {
     /// Returns a task's obstacles, sorted by kind.
     fn find_obstacles(&self, task_state: &TaskState, at: Moment) -> Vec<Obstacle> {
         let mut obstacles = Vec::new();
@@ -265,6 +265,27 @@ impl Gate<'_> {
             |it: &TaskState| (it.run.is_some() || it.pending.is_some()) && it.long_lived_obstacle().is_none();
         let is_scheduled = self.task_states.id_by_name_if(other, will_run).is_some() && !self.scheduler.only_one_offs;
         (!is_scheduled).then(|| format!("task '{other}' {problem} yet, and must run first"))
+    }
+
+    /// Returns the task whose first success or outputs an obstacle of this kind waits for.
+    pub(super) fn task_waited_for(&self, task_state: &TaskState, kind: ObstacleKind) -> Option<&'g TaskState> {
+        self.task_states.get(match kind {
+            ObstacleKind::NoOutputs => self.missing_outputs(task_state)?,
+            ObstacleKind::EarlierTask => self.sources.order.blocking_upstream_task(task_state.name())?,
+            _ => return None,
+        })
+    }
+
+    /// Builds a task's report. Only the leader knows its next step.
+    pub(super) fn report(self, task_state: &TaskState) -> TaskReport {
+        task_state.report(self.holds.for_task(task_state.name()), self.next(task_state))
+    }
+
+    /// Returns a task's next step, if this agent schedules the task.
+    pub(super) fn next(self, task_state: &TaskState) -> Option<Next> {
+        let is_scheduled =
+            self.scheduler.is_leader() && !self.scheduler.only_one_offs && task_state.definition.exists();
+        is_scheduled.then(|| next::decide(task_state, self))
     }
 
     /// Returns the first task whose outputs this task needs but which has not stored any.

@@ -29,7 +29,7 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
 /// Starts a buffer period if a guard blocked the task at the last scheduling pass, and accepts its current inputs.
 pub(super) fn note_release(task_state: &mut TaskState, sources: &Sources, at: Moment) {
     let was_blocked = task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard);
-    if was_blocked && !task_state.is_requested() && violation(task_state, sources).is_none() {
+    if was_blocked && violation(task_state, sources).is_none() {
         task_state.record_guard_release(at);
     }
 }

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chrono::{DateTime, Local};
+
 use super::{Obstacle, ObstacleKind, TaskName};
 use crate::hold::Hold;
 
@@ -14,6 +16,8 @@ use crate::hold::Hold;
 pub(super) struct Holds {
     /// The holds and warnings that the cluster stores, oldest first.
     stored: BTreeMap<TaskName, Vec<Hold>>,
+    /// The tasks whose unsaved states the leader tries to push.
+    pushes: BTreeMap<TaskName, PushProgress>,
     /// The other obstacles that the coordinator has set on each task.
     task_obstacles: BTreeMap<TaskName, BTreeMap<ObstacleKind, Obstacle>>,
     pause: Option<Obstacle>,
@@ -21,6 +25,15 @@ pub(super) struct Holds {
     deferred: AffectedTasks,
     /// The tasks whose obstacles have changed since [`Self::take_affected`].
     changed: AffectedTasks,
+}
+
+/// How the leader's attempts to push a task's unsaved state are going.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct PushProgress {
+    /// When the next attempt starts, if one has failed.
+    pub(crate) next_attempt: Option<DateTime<Local>>,
+    /// The hold [with the lock](Hold::with_lock) on which the latest attempt failed.
+    pub(crate) locked: Option<Hold>,
 }
 
 /// A set of affected tasks, or all tasks.
@@ -50,8 +63,7 @@ impl Holds {
     pub(super) fn obstacles(&self, task: &str) -> Vec<Obstacle> {
         let mut obstacles: Vec<Obstacle> = self.pause.iter().cloned().collect();
         if let Some(hold) = self.blocking_hold(task) {
-            let text = format!("the task is held ({}): {}", hold.reason.as_str(), hold.text);
-            obstacles.push(ObstacleKind::Held.cleared_by(&hold.command, text));
+            obstacles.push(ObstacleKind::Held.cleared_by(&hold.command, hold.as_obstacle_text(&hold.describe())));
         }
         if self.deferred.contains(task) {
             obstacles.push(ObstacleKind::HandOver.self_clearing("waiting for the next leader"));
@@ -72,6 +84,19 @@ impl Holds {
         }
         self.changed.add(task);
         was_held && self.blocking_hold(task).is_none()
+    }
+
+    /// Returns the progress of a task's state push, or `None` if the leader attempts none.
+    pub(super) fn push(&self, task: &str) -> Option<&PushProgress> {
+        self.pushes.get(task)
+    }
+
+    pub(super) fn set_push(&mut self, task: &TaskName, progress: Option<&PushProgress>) {
+        if self.push(task) != progress {
+            self.pushes.remove(task);
+            self.pushes.extend(progress.map(|progress| (task.clone(), progress.clone())));
+            self.changed.add(task);
+        }
     }
 
     /// Places an obstacle on a task, replacing any existing one of the same kind.
@@ -129,6 +154,7 @@ impl Holds {
     /// Drops the stored holds and the placed obstacles of all tasks.
     pub(super) fn clear_all_tasks(&mut self) {
         self.stored.clear();
+        self.pushes.clear();
         self.task_obstacles.clear();
     }
 

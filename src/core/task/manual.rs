@@ -193,7 +193,7 @@ impl TerraformCommand {
             name.split(' ').enumerate().all(|(index, word)| args.get(index).is_some_and(|arg| arg == word))
         };
         let equivalents = [
-            ("apply", "task run"),
+            ("apply", "task retry"),
             ("destroy", "task destroy"),
             ("state push", "state push"),
             ("init", "task upgrade"),
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn commands_that_bypass_policy_locking_or_the_backend_are_rejected() {
-        assert_eq!(parse("apply -auto-approve"), Err(CommandError::HasEquivalent("apply", "task run")));
+        assert_eq!(parse("apply -auto-approve"), Err(CommandError::HasEquivalent("apply", "task retry")));
         assert_eq!(parse("state push x"), Err(CommandError::HasEquivalent("state push", "state push")));
         for line in ["", "state", "login", "workspace new x", "-chdir=/ output", "providers -no-color mirror x"] {
             assert_eq!(parse(line), Err(CommandError::Unknown), "{line}");

@@ -165,6 +165,12 @@ impl ObstacleKind {
         matches!(self, Self::RevisionRejected | Self::FilesWait)
     }
 
+    /// Whether this obstacle's command, if it has one, requests a run: `task retry`, or `task run` for a guard.
+    pub fn asks_for_run(self) -> bool {
+        use ObstacleKind::{Cancelled, Failed, Guard, NotRun, Rejected, StaleRun, StateLocked};
+        matches!(self, Guard | StateLocked | Rejected | Cancelled | Failed | StaleRun | NotRun)
+    }
+
     /// Returns what allows a run to bypass this obstacle.
     pub fn waiver(self) -> Waiver {
         self.row().waiver
@@ -229,6 +235,18 @@ impl Obstacle {
         if let ClearsWhen::OperatorAction { command } = &self.clears_when { Some(command) } else { None }
     }
 
+    /// Replaces a guard's command with an inspection. The last words of a message are what an operator pastes, and the
+    /// override can empty a pool.
+    #[must_use]
+    pub fn without_override(self, task: &str) -> Self {
+        if self.kind != ObstacleKind::Guard || self.command().is_none() {
+            return self;
+        }
+        let inspect = format!("quorate task inspect {task}");
+        let text = self.text.trim_end_matches(&format!(" with `{inspect}`"));
+        self.kind.self_clearing(format!("{text}. To see what it would remove, run: {inspect}"))
+    }
+
     /// Whether an operator intended this wait.
     pub fn is_intentional(&self) -> bool {
         self.kind.wait_kind() == WaitKind::Intentional
@@ -238,6 +256,11 @@ impl Obstacle {
     pub fn is_long_lived(&self) -> bool {
         self.command().is_some() || self.is_intentional() || self.kind == ObstacleKind::ClusterVersion
     }
+}
+
+/// Returns the command that runs a task without overriding its guards.
+pub fn retry_command(task: &str) -> String {
+    format!("quorate task retry {task}")
 }
 
 impl fmt::Display for Obstacle {

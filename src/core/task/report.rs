@@ -16,7 +16,7 @@ use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::task::{Obstacle, RunId, TaskName};
+use crate::task::{Next, Obstacle, RunId, TaskName};
 
 /// The record of one run. It is persisted as is, and is [`extensible`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -283,6 +283,8 @@ pub struct TaskReport {
     pub obstacles: Vec<Obstacle>,
     /// When and why the task went out of sync, or `None` if it is in sync.
     pub out_of_sync: Option<OutOfSync>,
+    /// What happens next, or `None` if this agent is not the leader.
+    pub next: Option<Next>,
     /// The `module` source or the command, for display and for CTS's event config.
     pub source: String,
     /// Provider instance IDs.

@@ -54,7 +54,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    pub(super) fn plus(self, wait: Duration) -> Self {
+    pub(crate) fn plus(self, wait: Duration) -> Self {
         let wall = TimeDelta::from_std(wait).ok().and_then(|wait| self.wall.checked_add_signed(wait));
         Self { mono: self.mono.saturating_add(wait), wall: wall.unwrap_or(self.wall) }
     }
@@ -65,7 +65,7 @@ impl Moment {
 }
 
 /// A trigger that has not caused a run yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct PendingTrigger {
     pub(super) trigger: Trigger,
     pub(super) buffer_state: BufferState,

@@ -15,7 +15,7 @@ use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::task_state::{Moment, Run, TaskState};
-use crate::task::{NoExecutor, RunId, RunKind, SavedHistory, TaskError, TaskList, TaskName};
+use crate::task::{NoExecutor, ObstacleKind, RunId, RunKind, SavedHistory, TaskError, TaskList, TaskName};
 
 /// Identifies a task's in-memory state. IDs sort in configuration order, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -432,12 +432,17 @@ impl TaskStates {
     /// The reports and the definitions in order. `report` is called only for tasks that may have changed.
     pub(super) fn reports_and_specs(
         &mut self,
-        report: impl Fn(&TaskState) -> TaskReport,
+        report: impl Fn(&Self, &TaskState) -> TaskReport,
     ) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
+        if !self.stale_reports.is_empty() {
+            // Their next step depends on that of another task.
+            self.stale_reports.extend(&self.indexes.before_first_run);
+        }
         for id in std::mem::take(&mut self.stale_reports) {
             let task_state = &self.by_id[&id].task_state;
             if !task_state.definition.is_hidden() {
-                self.reports.set(id.position(), Arc::new(report(task_state)));
+                let report = Arc::new(report(self, task_state));
+                self.reports.set(id.position(), report);
                 self.specs.set(id.position(), task_state.definition.effective_spec());
             }
         }
@@ -476,6 +481,7 @@ struct IndexKeys {
     tick: Option<DateTime<Local>>,
     ready_key: Option<ReadyQueueKey>,
     waits_for_capacity: bool,
+    is_before_first_run: bool,
 }
 
 impl IndexKeys {
@@ -503,6 +509,10 @@ impl IndexKeys {
             }),
             waits_for_capacity: task_state.one_off.is_none()
                 && matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),
+            is_before_first_run: task_state.obstacles.iter().any(|obstacle| {
+                matches!(obstacle.kind, ObstacleKind::EarlierTask | ObstacleKind::NoOutputs)
+                    && obstacle.until().is_none()
+            }),
         }
     }
 }
@@ -515,6 +525,8 @@ struct Indexes {
     drift_checks: BTreeSet<TaskStateId>,
     one_off_tasks: BTreeSet<TaskStateId>,
     hidden_tasks: BTreeSet<TaskStateId>,
+    /// The tasks that wait for the first success or outputs of another.
+    before_first_run: BTreeSet<TaskStateId>,
     timers: BTreeSet<(Timer, TaskStateId)>,
     ticks: BTreeSet<(DateTime<Local>, TaskStateId)>,
     ready_queue: BTreeSet<ReadyQueueKey>,
@@ -529,6 +541,7 @@ impl Indexes {
         self.drift_checks.extend((keys.run_kind == Some(RunKind::DriftCheck)).then_some(id));
         self.one_off_tasks.extend(keys.has_one_off.then_some(id));
         self.hidden_tasks.extend(keys.is_hidden.then_some(id));
+        self.before_first_run.extend(keys.is_before_first_run.then_some(id));
         self.timers.extend(keys.timer.map(|timer| (timer, id)));
         self.ticks.extend(keys.tick.map(|tick| (tick, id)));
         self.ready_queue.extend(keys.ready_key);
@@ -542,6 +555,7 @@ impl Indexes {
         self.drift_checks.remove(&id);
         self.one_off_tasks.remove(&id);
         self.hidden_tasks.remove(&id);
+        self.before_first_run.remove(&id);
         if let Some(run) = keys.run {
             self.runs.remove(&run);
         }

@@ -45,6 +45,7 @@ use self::scheduling_pass::SchedulingPass;
 use self::view::TasksView;
 use self::wait::WaitHandler;
 use super::comparison::SyncCheck;
+use super::gate::Gate;
 use super::holds::{AffectedTasks, Holds};
 use super::manual::ManualRun;
 use super::outages::OutageTracker;
@@ -456,7 +457,10 @@ impl Tasks {
 
     /// Returns [`Self::reports`] and the matching definitions, with their effective `enabled` flags.
     pub(crate) fn reports_and_specs(&mut self) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
-        self.task_states.reports_and_specs(|task_state| task_state.report(self.holds.for_task(task_state.name())))
+        let Self { task_states, sources, holds, scheduler, .. } = self;
+        task_states.reports_and_specs(|task_states, task_state| {
+            Gate { task_states, sources, holds, scheduler }.report(task_state)
+        })
     }
 
     /// Builds reports from stored histories and holds, for an agent with no known leader.
@@ -480,6 +484,10 @@ impl Tasks {
 impl Tasks {
     pub(super) fn task_states(&self) -> &TaskStates {
         &self.task_states
+    }
+
+    pub(super) fn uncached_reports(&self) -> Vec<TaskReport> {
+        self.task_states.iter().map(|task_state| self.view().gate().report(task_state)).collect()
     }
 
     pub(super) fn mark_all_dirty(&mut self) {

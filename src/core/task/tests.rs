@@ -237,11 +237,7 @@ impl World {
 
     /// Rebuilds the reports for all tasks, bypassing the cache.
     fn uncached_reports(&self) -> Vec<TaskReport> {
-        self.tasks
-            .task_states()
-            .iter()
-            .map(|task_state| task_state.report(self.tasks.view().task_holds(task_state.name())))
-            .collect()
+        self.tasks.uncached_reports()
     }
 
     fn report(&self, task: &str) -> TaskReport {

@@ -39,6 +39,8 @@ pub enum PushResult {
     Conflict,
     /// The run's agent does not have the file, or the task has another backend.
     Unavailable,
+    /// The push failed on a state lock.
+    Locked(super::usage::LockAdvice),
 }
 
 /// The next step for an unsaved state.

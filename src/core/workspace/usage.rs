@@ -62,8 +62,21 @@ pub enum Claim {
 pub struct LockAdvice {
     /// Who holds the lock, and what to check.
     pub text: String,
-    /// The command that releases the lock.
+    /// The command that releases the lock, if that needs one, and then retries the task.
     pub command: String,
+}
+
+impl LockAdvice {
+    /// Creates the advice for a lock that this command releases, or that expires by itself.
+    pub fn new(task: &str, text: String, release_command: Option<&str>) -> Self {
+        let release = release_command.map(|command| format!("{command} && ")).unwrap_or_default();
+        Self { text, command: format!("{release}quorate task retry {task}") }
+    }
+
+    /// Returns the command that only releases the lock. Earlier releases follow it with `task run`.
+    pub fn release_command(&self, task: &str) -> Option<&str> {
+        ["retry", "run"].iter().find_map(|verb| self.command.strip_suffix(&format!(" && quorate task {verb} {task}")))
+    }
 }
 
 /// A Terraform process that may hold the lock. Times are in Unix milliseconds.

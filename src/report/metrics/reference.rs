@@ -83,6 +83,7 @@ fn report() -> TaskReport {
             warning: None,
             current_revision: Some((ObstacleKind::Queued, time)),
         }),
+        next: None,
         source: String::new(),
         providers: Vec::new(),
         next_run: Some(time),

@@ -92,6 +92,7 @@ impl<'a> ModuleRun<'a> {
             effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
             state_warning: OnceLock::new(),
+            blocking_lock: OnceLock::new(),
             initial_lock_file: OnceLock::new(),
         })
     }

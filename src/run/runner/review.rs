@@ -213,7 +213,7 @@ impl PlanReview<'_> {
             Verdict::DiffersFromPreview => {
                 return Err(AttemptError::Cancelled(format!(
                     "cancelled before the apply: the plan ({summary}) has different actions from the one \
-                     that was shown. View it with `quorate task logs {task}`; `quorate task run {task}` or \
+                     that was shown. View it with `quorate task logs {task}`; `quorate task retry {task}` or \
                      the next trigger applies the revision"
                 )));
             }

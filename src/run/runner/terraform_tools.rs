@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use quorate_core::attempt::SavedPlans;
-use quorate_terraform::binary::{self, BinaryError};
+use quorate_terraform::binary::{self, BinaryError, Kind};
 use tokio::sync::{Mutex, OnceCell};
 use tracing::{info, warn};
 
@@ -71,10 +71,22 @@ impl TerraformTools {
             return binary::find(&settings, "").await.map(|binary| binary.path);
         }
         if !may_download {
-            let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
-            binary::find(&self.settings, &path.unwrap_or_default()).await?;
+            self.find_installed(environment).await?;
         }
         self.binary(environment).await.map(|binary| binary.path)
+    }
+
+    /// Returns whether runs use Terraform or OpenTofu, without downloading either.
+    pub(super) async fn installed_kind(&self, environment: &[(OsString, OsString)]) -> Kind {
+        self.find_installed(environment).await.map_or(Kind::Terraform, |binary| binary.kind)
+    }
+
+    async fn find_installed(
+        &self,
+        environment: &[(OsString, OsString)],
+    ) -> Result<quorate_terraform::Binary, BinaryError> {
+        let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
+        binary::find(&self.settings, &path.unwrap_or_default()).await
     }
 
     /// Returns the binary. The first call finds or installs it, using the agent's `environment`.

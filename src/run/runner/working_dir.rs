@@ -54,6 +54,8 @@ pub(super) struct WorkingDir<'a> {
     pub(super) record: StateRecord,
     /// A warning for the plan about a state that the run does not use.
     pub(super) state_warning: OnceLock<String>,
+    /// The state lock on which a step failed.
+    pub(super) blocking_lock: OnceLock<quorate_core::workspace::usage::LockAdvice>,
     /// The lock file before the run's first `init`.
     pub(super) initial_lock_file: OnceLock<Arc<LockFile>>,
 }

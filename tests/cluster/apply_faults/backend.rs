@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use serde_json::{Value, json};
 use test_support::server::{Response, serve};
 use test_support::wait::LONG_LIMIT;
-use test_support::{quorate, stderr, until, within};
+use test_support::{quorate, stderr, stdout, until, wait_for, within};
 
 use super::{Fixture, MODULE, agents};
 
-/// An `http` backend without locks.
+/// An `http` backend. Terraform locks it only if its block has [`LOCKS`].
 #[derive(Default)]
 struct Backend {
     state: Option<Value>,
@@ -17,7 +17,11 @@ struct Backend {
     is_denied: bool,
     /// Whether reads are refused too.
     is_down: bool,
+    lock: Option<Value>,
 }
+
+const LOCKS: &str =
+    r#"lock_address = "URL/lock"  unlock_address = "URL/lock"  lock_method = "PUT"  unlock_method = "DELETE""#;
 
 /// Starts a backend, and returns it with its block.
 fn serve_backend() -> (Arc<Mutex<Backend>>, String) {
@@ -27,6 +31,18 @@ fn serve_backend() -> (Arc<Mutex<Backend>>, String) {
         let mut backend = served.lock().unwrap();
         if backend.is_down {
             return Response::new(403, "");
+        }
+        if request.method == "DELETE" {
+            backend.lock = None;
+            return Response::new(200, "");
+        }
+        if request.method == "PUT" {
+            if let Some(lock) = &backend.lock {
+                return Response::json(409, &lock.to_string());
+            }
+            // Like GitLab, the server records an account as the owner.
+            backend.lock.insert(serde_json::from_slice(&request.body).unwrap())["Who"] = json!("project_7_bot");
+            return Response::new(200, "");
         }
         if request.method == "GET" {
             return backend.state.as_ref().map_or(Response::new(404, ""), |it| Response::json(200, &it.to_string()));
@@ -99,6 +115,67 @@ fn a_state_that_someone_changed_is_not_overwritten() {
     *backend.lock().unwrap() = Backend { state: Some(emptied.clone()), ..Backend::default() };
     wait_held(&net, 0, "The leader does not push it");
     assert_eq!(backend.lock().unwrap().state, Some(emptied));
+    net.0.end();
+}
+
+/// Starts an apply that can neither save its state nor release its lock, and waits until the leader tries to push it.
+fn locked_apply(driver: &str) -> (Fixture, Arc<Mutex<Backend>>) {
+    let (backend, block) = serve_backend();
+    let url = block.split('"').nth(3).unwrap();
+    let block = block.replace(" }", &format!(" {} }}", LOCKS.replace("URL", url)));
+    let notify =
+        r#"notify "ops" { command = ["sh", "-c", "cat >> DIR/notified; echo >> DIR/notified"]  on = ["hold"] }"#;
+    let config = format!("{notify}\ndriver \"terraform\" {{\n {driver}\n {block}\n}}");
+    let mut net = Fixture::new(agents(1), MODULE, &config, "grace = \"5s\"");
+    net.start_apply();
+    backend.lock().unwrap().is_down = true;
+    net.open_gate();
+    let task = net.wait_task(0, "the leader pushes the state", |task| task["next"]["action"] == "push-state");
+    assert_eq!((&task["next"]["actor"], &task["next"]["command"]), (&json!("agent"), &Value::Null));
+    let status = net.run(0, "status");
+    assert!(!status.contains("To continue") && !status.contains("state dismiss"), "{status}");
+    (net, backend)
+}
+
+/// Waits for the second notification, and returns its text.
+fn second_notification(net: &Fixture) -> String {
+    wait_for("a second notification with its own ID", || {
+        let sent: Vec<Value> =
+            net.read("notified").lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        Some(sent.iter().find(|later| later["id"] != sent[0]["id"])?["text"].to_string())
+    })
+}
+
+#[test]
+fn the_advised_command_releases_a_lock_that_blocks_the_push() {
+    let (net, backend) = locked_apply("");
+    backend.lock().unwrap().is_down = false;
+    let task = net.wait_task(0, "the push needs an operator", |task| task["next"]["actor"] == "operator");
+    let command = task["next"]["command"].as_str().unwrap();
+    assert!(net.run(0, "status").contains(command) && second_notification(&net).contains(command), "{task}");
+    let words = command.replace('\'', "");
+    let mut advised = quorate(&words.split(' ').skip(1).collect::<Vec<_>>());
+    let output = advised.env("QUORATE_HTTP_ADDR", format!("http://{}", net.0[0].api_client().addr)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    net.assert_nothing_lost(0);
+}
+
+#[test]
+fn a_leader_that_gives_up_the_push_says_so_and_lists_the_choices() {
+    let [_, opentofu] = drivers();
+    let (net, backend) = locked_apply(&opentofu);
+    let emptied = json!({"version": 4, "terraform_version": "1.0.0", "lineage": "l", "serial": 7, "outputs": {}, "resources": []});
+    *backend.lock().unwrap() = Backend { state: Some(emptied), ..Backend::default() };
+    assert!(second_notification(&net).contains("gave up"));
+    net.wait_task(0, "the push needs an operator", |task| task["next"]["actor"] == "operator");
+    for command in ["status", "task list", "task show net", "task retry net"] {
+        let output = net.0.command(0, &command.split(' ').collect::<Vec<_>>());
+        let shown = (stdout(&output) + &stderr(&output)).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(
+            shown.contains("`tofu -chdir=") && shown.contains("gives up the file") && !shown.contains("To continue"),
+            "{shown}"
+        );
+    }
     net.0.end();
 }
 

@@ -154,7 +154,7 @@ impl World {
                 self.send_request(leader, Request::SetEnabled { caller, task, enabled: false, run: RunMode::Later });
             }
             Problem::Held => {
-                let hold = Hold::new(GUARDED, Reason::UnsavedState, "not saved".to_owned());
+                let hold = Hold::new(GUARDED, Reason::PlanTooLarge, "too large".to_owned());
                 self.send_request(leader, Request::ChangeHolds { task, changes: vec![HoldChange::Place(hold)] });
             }
             Problem::LeaderDies => {
@@ -165,12 +165,13 @@ impl World {
         Ok(())
     }
 
-    /// Runs the commands that the task's obstacle suggests, until only resuming the cluster remains.
+    /// Runs the commands that the task's next step advises, until only resuming the cluster remains.
     fn run_suggested_commands(&mut self, task: &str) -> Result<(), Violation> {
         for _ in 0..8 {
             let snapshot = self.leader_snapshot();
-            let behind = snapshot.tasks.iter().find(|it| it.name == task).unwrap().out_of_sync.as_ref();
-            match behind.and_then(|behind| behind.reason.command()) {
+            let report = snapshot.tasks.get(task).unwrap();
+            let behind = report.out_of_sync.as_ref();
+            match behind.and(report.next.as_ref()).and_then(|next| next.command.as_deref()) {
                 // The status says that a run may replace the plan. The command must follow that run.
                 None if behind.is_some_and(|it| it.reason.kind == ObstacleKind::Approval) => {
                     self.run_until(self.now + 500 * MS)?;
@@ -182,15 +183,15 @@ impl World {
         self.check_advice(false, "the advice has no end")
     }
 
-    /// Sends the request that the CLI would send, and waits for its effects.
-    fn run_cli_command(&mut self, command: &str) -> Result<(), Violation> {
-        let leader = self.leader().unwrap();
-        let caller = self.caller(leader);
+    /// Returns the request that the CLI would send.
+    pub(super) fn cli_request(&mut self, command: &str) -> Option<Request> {
+        let caller = self.caller(self.leader().unwrap());
         let snapshot = self.leader_snapshot();
-        let request = match command.split(' ').collect::<Vec<_>>()[..] {
+        Some(match command.split(' ').collect::<Vec<_>>()[..] {
             ["pause"] => Request::Pause { caller, reason: String::new(), duration: None },
             ["resume"] => Request::Resume { caller },
             ["task", "run", task] => Request::Run { caller, task: task.into() },
+            ["task", "retry", task] => Request::Retry { caller, task: task.into() },
             ["task", "enable", task] => {
                 let run = if snapshot.pause.is_some() { RunMode::Later } else { RunMode::Now };
                 Request::SetEnabled { caller, task: task.into(), enabled: true, run }
@@ -203,7 +204,15 @@ impl World {
             ["state", "dismiss", task] => {
                 Request::ChangeHolds { task: task.into(), changes: vec![HoldChange::Dismiss] }
             }
-            _ => return self.check_advice(false, &format!("`{command}` does not fit these troubles")),
+            _ => return None,
+        })
+    }
+
+    /// Sends the request that the CLI would send, and waits for its effects.
+    pub(super) fn run_cli_command(&mut self, command: &str) -> Result<(), Violation> {
+        let leader = self.leader().unwrap();
+        let Some(request) = self.cli_request(command) else {
+            return self.check_advice(false, &format!("`{command}` does not fit these troubles"));
         };
         let command = command.to_owned();
         let on_response = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {

@@ -111,7 +111,7 @@ impl ReportedEvents {
             TaskEventKind::PlanRemoved(_) => self.plans.retain(|plan_task, _| *plan_task != task),
             TaskEventKind::Cancelled(_)
             | TaskEventKind::Drift(_)
-            | TaskEventKind::Behind(_)
+            | TaskEventKind::Behind(..)
             | TaskEventKind::InSync => {}
         }
         Ok(())

@@ -20,6 +20,10 @@ pub(super) struct GuardedTask {
     port: u16,
     /// The port with which the task last succeeded.
     applied: Option<u16>,
+    /// The number of instances with which it last succeeded.
+    pub(super) applied_count: usize,
+    /// The number of attempts that leaders have started.
+    pub(super) attempts: usize,
     /// The command of the last successful run.
     applied_command: Option<Work>,
     pub(super) is_device_down: bool,
@@ -66,6 +70,7 @@ impl GuardedTask {
         if self.is_device_down {
             return Outcome::Failure("the device does not answer".to_owned());
         }
+        self.applied_count = instances(start).len();
         self.applied_command = Some(start.spec.work.clone());
         self.applied = instances(start).first().map(|instance| instance.port);
         Outcome::Success
@@ -150,6 +155,7 @@ impl World {
         if start.task != GUARDED || !start.kind.applies() {
             return;
         }
+        self.guarded.attempts += 1;
         self.stats.add("later retries", u64::from(start.trigger == Trigger::Retry));
         if self.guarded.cancelled.contains(&start.run) {
             self.fail("cancel", format!("attempt {} of {} follows its cancellation", start.attempt, start.run));

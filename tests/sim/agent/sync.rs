@@ -142,6 +142,7 @@ impl World {
             ["reload"] => return self.reload(life.host),
             ["task", "delete", SITE] => Request::Delete { caller, task },
             ["task", "run", name] => Request::Run { caller, task: name.into() },
+            ["task", "retry", name] => Request::Retry { caller, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {
                     self.lab.record_enabled(self.now);

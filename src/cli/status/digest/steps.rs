@@ -2,6 +2,7 @@
 
 use quorate_api::bodies::SummaryStatus;
 use quorate_core::task::ObstacleKind;
+use quorate_core::task::next::Actor;
 
 use super::Digest;
 use crate::cli::color::{Style, clean};
@@ -66,13 +67,6 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
             if row.is_output_hidden() { "With an operate token, see the output of" } else { "To see the output of" };
         steps.push(Step { purpose, task, command: format!("quorate task logs {task}") });
     }
-    let next_retry = row.task.next_retry.as_deref().and_then(|time| time::parse(time, &row.now));
-    if row.status == SummaryStatus::Failing
-        && row.obstacles.iter().all(|it| it.name == ObstacleKind::Failed && it.command.is_none())
-        && next_retry.is_some_and(|time| time - row.now > LONG_BACKOFF)
-    {
-        steps.push(Step { purpose: "After a fix, to retry", task, command: format!("quorate task run {task}") });
-    }
     let plan_may_change = row.obstacles.iter().any(|it| it.name == ObstacleKind::Approval && it.command.is_none());
     if row.needs_approval() && !plan_may_change {
         steps.push(Step {
@@ -89,6 +83,11 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
         });
     }
     for obstacle in &row.obstacles {
+        let advice = row.task.advice_for(obstacle);
+        let is_distant =
+            advice.at.as_deref().and_then(|at| time::parse(at, &row.now)).is_some_and(|at| at - row.now > LONG_BACKOFF);
+        let is_needed = advice.actor == Actor::Operator || obstacle.command.is_some() || is_distant;
+        let Some(command) = advice.command.filter(|_| is_needed) else { continue };
         let purpose = match obstacle.name.known() {
             Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
             Some(ObstacleKind::Guard) => {
@@ -100,12 +99,12 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
                 "Only if they are intended, override the guard of"
             }
             Some(ObstacleKind::Held) => "After those checks, to release",
-            Some(ObstacleKind::Failed) => "After a fix, to retry",
+            Some(ObstacleKind::Failed | ObstacleKind::Parked) => "After a fix, to retry",
             Some(ObstacleKind::RevisionRejected) => "To roll back",
             Some(ObstacleKind::NotRun | ObstacleKind::Cancelled) => "To run",
             _ => "To unblock",
         };
-        steps.extend(obstacle.command.clone().map(|command| Step { purpose, task, command }));
+        steps.push(Step { purpose, task, command });
     }
     steps
 }

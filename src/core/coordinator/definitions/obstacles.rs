@@ -142,6 +142,9 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
         _ if agent != state.settings.local_id.as_str() => None,
         None if task.is_file_defined() => Some("delete"),
         None if task.latest().is_some_and(|latest| latest.has_uploaded_module()) => None,
+        Some(spec) if let Err(reason) = state.tasks.view().check_version(spec) => {
+            return Some(kind.self_clearing(format!("{message}, and that also waits for an upgrade: {reason}")));
+        }
         _ => Some("deploy"),
     };
     Some(match subcommand {

@@ -54,7 +54,7 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
         TaskEventKind::Held(hold) => format!("held: {}", hold.reason.as_str()),
         TaskEventKind::Released(hold) => format!("released: {}", hold.reason.as_str()),
         TaskEventKind::Plan(_) | TaskEventKind::PlanRemoved(_) => "plan".to_owned(),
-        TaskEventKind::Behind(_) | TaskEventKind::InSync => "sync".to_owned(),
+        TaskEventKind::Behind(..) | TaskEventKind::InSync => "sync".to_owned(),
     };
     events.iter().map(words).collect()
 }

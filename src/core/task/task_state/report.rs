@@ -11,14 +11,14 @@ use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
-use crate::task::{Obstacle, ObstacleKind, RetryPolicy, RunKind};
+use crate::task::{Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, retry_command};
 
-const QUEUED: &str = "waiting for another run to finish. To keep one device from using all of `max_parallel`, give its \
-                      tasks a `target`";
+const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel one with `quorate task cancel`, or raise \
+                      `max_parallel`";
 
 impl TaskState {
     /// Builds the task's status report.
-    pub(in crate::task) fn report(&self, holds: &[Hold]) -> TaskReport {
+    pub(in crate::task) fn report(&self, holds: &[Hold], next: Option<Next>) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
             Work::Terraform(work) => {
@@ -35,6 +35,7 @@ impl TaskState {
             activity: self.activity(),
             obstacles: self.visible_obstacles().into_iter().map(|it| self.defer_approval(it)).collect(),
             out_of_sync: self.out_of_sync.clone(),
+            next,
             source,
             providers,
             next_run: self.schedule.next,
@@ -98,6 +99,7 @@ impl TaskState {
             _ if let Some(reason) = &self.no_executor_reason => {
                 if reason.is_permanent() { NoExecutor } else { Queued }.self_clearing(reason.to_string())
             }
+            (Some(run), _) if run.kind == RunKind::PushState => Running.self_clearing("the state is being pushed"),
             (Some(run), _) if !run.kind.is_shown_in_report() => {
                 Running.self_clearing("an inspection of the task is running")
             }
@@ -145,7 +147,7 @@ impl TaskState {
     /// The first obstacle that needs an operator's decision takes precedence, because resuming the cluster or waiting
     /// for a window would not help. If there is none, or its command is blocked, the first obstacle in table order is
     /// used. Only the kinds that pass `filter` are considered.
-    pub(super) fn out_of_sync_reason(&self, filter: fn(ObstacleKind) -> bool) -> Option<Obstacle> {
+    pub(in crate::task) fn out_of_sync_reason(&self, filter: impl Fn(ObstacleKind) -> bool) -> Option<Obstacle> {
         let mut obstacles = self.visible_obstacles();
         obstacles.retain(|obstacle| filter(obstacle.kind) && self.keeps_out_of_sync(obstacle.kind));
         let mut actionable = obstacles.iter().take_while(|it| it.command().is_some() || !it.kind.blocks_commands());
@@ -155,20 +157,21 @@ impl TaskState {
 
     /// Removes the command of a pending approval while a run may replace the plan, because the leader would refuse it.
     /// The obstacle itself remains, so that the task's status does not change with each run.
-    fn defer_approval(&self, obstacle: Obstacle) -> Obstacle {
+    pub(in crate::task) fn defer_approval(&self, obstacle: Obstacle) -> Obstacle {
         if obstacle.kind != ObstacleKind::Approval || obstacle.command().is_none() || !self.is_busy() {
             return obstacle;
         }
         obstacle.kind.self_clearing(format!("{}. An active or pending run may replace this plan", obstacle.text))
     }
 
-    /// Whether an obstacle advises running `quorate task VERB`. That command must be accepted even during a pause or
-    /// outside a window: it stores the decision, and only the run is deferred.
-    pub(in crate::task) fn suggests_command(&self, verb: &str) -> bool {
-        let command = format!("quorate task {verb} {}", self.name());
-        let is_decision = |it: &Obstacle| it.kind == ObstacleKind::Failed || self.needs_decision(it);
+    /// Whether an obstacle for which `asks` holds waits for an operator's command. That command must be accepted even during
+    /// a pause or outside a window: it stores the decision, and only the run is deferred.
+    pub(in crate::task) fn needs_command(&self, asks: impl Fn(&Obstacle) -> bool) -> bool {
+        let is_decision = |obstacle: &Obstacle| {
+            obstacle.command().is_some() && (obstacle.kind == ObstacleKind::Failed || self.needs_decision(obstacle))
+        };
         self.definition.exists()
-            && self.visible_obstacles().iter().any(|it| it.command() == Some(&command) && is_decision(it))
+            && self.visible_obstacles().iter().any(|obstacle| asks(obstacle) && is_decision(obstacle))
     }
 
     /// Whether an obstacle of this kind keeps the task out of sync.
@@ -185,11 +188,19 @@ impl TaskState {
                 true
             }
             // The instances may return before the next run is due, and a plan may already include the loss.
-            ObstacleKind::Guard => is_idle && !self.has_plan() || self.due_run().is_some(),
+            ObstacleKind::Guard => {
+                is_idle && !self.has_plan() || self.due_run().is_some() || self.is_due_behind_stall()
+            }
             // Unparking does not start a run by itself.
             ObstacleKind::Parked => !is_idle,
             _ => true,
         }
+    }
+
+    /// Whether the current run is stalled, and no buffer period delays the next one.
+    fn is_due_behind_stall(&self) -> bool {
+        self.is_stalled()
+            && self.pending.as_ref().is_none_or(|pending| matches!(pending.buffer_state, BufferState::Due(_)))
     }
 
     /// Whether the guard was the reason at the last scheduling pass.
@@ -250,17 +261,22 @@ impl TaskState {
             (Some((run, advice)), Some(latest)) if latest.id == *run => format!("{text}. {advice}"),
             _ => text,
         };
-        let command = format!("quorate task run {task}");
+        let command = retry_command(task);
         let obstacle = match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min()
         {
             _ if kind == ObstacleKind::Failed && policy.failure_needs_attention() => {
-                kind.cleared_by(command, format!("{text}. It is retried automatically"))
+                let outlook = match self.retry_blocker() {
+                    Some(blocker) => format!(". A retry waits until the obstacle `{}` clears", blocker.kind.name()),
+                    None if self.has_retry() => ". It is retried automatically".to_owned(),
+                    None => String::new(),
+                };
+                kind.cleared_by(command, text + &outlook)
             }
             Some(next) => kind.until(next, text),
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
             None => kind.cleared_by(command, text),
         };
-        // `task run` would override the guard, and only the guard's own advice says so.
+        // The guard already needs attention.
         let is_guarded = self.kept_inputs().is_some() && obstacle.command().is_some();
         let obstacle = if is_guarded { kind.self_clearing(obstacle.text) } else { obstacle };
         Some(Obstacle { suggests_rollback: suspect_revision.is_some(), ..obstacle })

@@ -35,7 +35,18 @@ impl TaskState {
 
     /// Whether a failed task can be retried: it is idle and has no long-lived obstacle.
     pub(super) fn may_retry(&self) -> bool {
-        self.is_idle_apart_from_noise() && !self.blocking_obstacles(RunKind::Apply).any(Obstacle::is_long_lived)
+        self.is_idle_apart_from_noise() && self.retry_blocker().is_none()
+    }
+
+    /// Returns the long-lived obstacle that keeps a failed task from being retried.
+    pub(super) fn retry_blocker(&self) -> Option<&Obstacle> {
+        self.blocking_obstacles(RunKind::Apply).find(|obstacle| obstacle.is_long_lived())
+    }
+
+    /// Whether a failed task's next run is in progress, is due, or has a timer other than its schedule.
+    pub(in crate::task) fn has_retry(&self) -> bool {
+        let has_repeat = self.definition.spec.repeats() && self.schedule.next_drift_check.is_some();
+        self.regular_run().is_some() || self.pending.is_some() || self.schedule.next_retry.is_some() || has_repeat
     }
 
     /// Returns how many further attempts the current run may make after its first one.

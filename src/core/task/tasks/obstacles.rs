@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::hold::Hold;
-use crate::task::holds::Holds;
+use crate::task::holds::{Holds, PushProgress};
 use crate::task::task_states::TaskStates;
 use crate::task::{Moment, Obstacle, ObstacleKind, TaskName};
 
@@ -29,6 +29,11 @@ impl ObstacleHandler<'_> {
         if is_released {
             task_state.repeat_failed_run(at);
         }
+    }
+
+    /// Sets the progress of a task's state push, which its next step shows. `None` if the leader attempts none.
+    pub(crate) fn set_push(&mut self, task: &TaskName, progress: Option<&PushProgress>) {
+        self.holds.set_push(task, progress);
     }
 
     /// Sets an obstacle on a task, replacing an earlier one of the same kind.

@@ -11,7 +11,7 @@ use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
-use crate::task::task_state::{Moment, PendingOneOff, ReplacedByReload, RunPhase};
+use crate::task::task_state::{ChangeKind, Moment, PendingOneOff, ReplacedByReload, RunPhase};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards, preemption};
 
@@ -53,6 +53,19 @@ impl RequestHandler<'_> {
     /// persist the request for the next leader.
     pub(crate) fn trigger(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         self.request(task, requested_by, |_| true, at)
+    }
+
+    /// Like [`Self::trigger`], but overrides no guard. Nor does it shorten the buffer period after a guard, during which
+    /// the remaining instances return.
+    pub(crate) fn retry(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+        let id = self.task_states.existing_id(task)?;
+        let after_guard =
+            self.task_states[id].pending.clone().filter(|pending| pending.change == ChangeKind::GuardRelease);
+        let ticket = self.request(task, requested_by, |_| false, at)?;
+        if after_guard.is_some() {
+            self.task_states[id].pending = after_guard;
+        }
+        Ok(ticket)
     }
 
     /// Requests a run for a plan that an operator confirmed. A loss of instances is accepted only if the plan showed

@@ -15,13 +15,15 @@ use crate::rollout::{ClosedWindow, Outputs};
 use crate::task::assigner::NoExecutor;
 use crate::task::gate::Gate;
 use crate::task::holds::Holds;
+use crate::task::keep::{self, Keeping};
 use crate::task::report::ActiveRun;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, ReplacedByReload, Run, TaskDefinition, TaskLifecycle, TaskState};
 use crate::task::task_states::TaskStates;
 use crate::task::{
-    AcceptedLoss, ExecutorView, Inputs, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger, guards,
+    AcceptedLoss, ExecutorView, Inputs, Next, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger,
+    guards,
 };
 
 /// Read-only access to all tasks.
@@ -200,8 +202,21 @@ impl<'a> TasksView<'a> {
 
     /// Returns the obstacles that cause a run request for this task to be rejected. The task does not have to exist.
     pub(crate) fn request_blockers(self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
+        self.gate().request_blockers(spec, run, force, at)
+    }
+
+    /// Returns a task's next step.
+    pub(crate) fn next(self, task: &str) -> Option<Next> {
+        self.gate().next(self.task_states.get(task)?)
+    }
+
+    /// Returns one of a task's obstacles [for use in a message](Next::advice_for).
+    pub(crate) fn advice_for(self, task: &str, obstacle: &Obstacle) -> Obstacle {
+        self.next(task).map_or_else(|| obstacle.clone(), |next| next.advice_for(obstacle))
+    }
+
+    pub(super) fn gate(self) -> Gate<'a> {
         Gate { task_states: self.task_states, sources: self.sources, holds: self.holds, scheduler: self.scheduler }
-            .request_blockers(spec, run, force, at)
     }
 
     /// Returns the long-lived obstacle that blocks a task's due run.
@@ -221,9 +236,26 @@ impl<'a> TasksView<'a> {
         (!self.is_busy(upstream)).then(|| obstacle.to_string())
     }
 
-    /// Whether an obstacle of this task tells the operator to run `quorate task VERB`.
-    pub(crate) fn suggests_command(self, task: &str, verb: &str) -> bool {
-        self.task_states.get(task).is_some_and(|task_state| task_state.suggests_command(verb))
+    /// Whether an obstacle of this task waits for an operator to request a run.
+    pub(crate) fn needs_run_request(self, task: &str) -> bool {
+        self.task_states
+            .get(task)
+            .is_some_and(|task_state| task_state.needs_command(|obstacle| obstacle.kind.asks_for_run()))
+    }
+
+    /// Whether an obstacle of this task waits for a deployment or a rollback. Most kinds that do can also have another command.
+    pub(crate) fn needs_deployment(self, task: &str) -> bool {
+        let deploy = format!("quorate task deploy {task}");
+        let asks = |obstacle: &Obstacle| {
+            obstacle.kind == ObstacleKind::RevisionRejected || obstacle.command() == Some(&deploy)
+        };
+        self.task_states.get(task).is_some_and(|task_state| task_state.needs_command(asks))
+    }
+
+    /// Returns the guard that stops any run which does not override it, even if a pending request does.
+    pub(crate) fn blocking_guard(self, task: &str) -> Option<Obstacle> {
+        let keeping = keep::decide(self.task_states.get(task)?, self.sources, self.holds);
+        if matches!(keeping, Some(Keeping::Active(_))) { None } else { self.guard_violation(task) }
     }
 
     /// Why the windows of this definition forbid an apply at this time.

@@ -177,7 +177,7 @@ fn a_failed_command_waits_for_a_pause_and_still_accepts_a_request() {
     world.tasks.obstacles().set_pause(Some(pause()));
     world.pass(3_600.0);
     assert_eq!(world.reason("a"), Some("paused"));
-    assert!(world.starts.is_empty() && world.tasks.view().suggests_command("a", "run"));
+    assert!(world.starts.is_empty() && world.tasks.view().needs_run_request("a"));
     world.tasks.obstacles().set_pause(None);
     world.pass(0.0);
     assert_eq!(world.take_starts(), ["a retry 0"]);

@@ -4,6 +4,7 @@ mod buffers;
 mod busy;
 mod incremental;
 mod keep;
+mod next;
 mod order;
 mod outages;
 mod outputs;

@@ -124,7 +124,7 @@ fn a_failed_or_cancelled_task_suggests_the_run_command() {
         world.request("a").unwrap();
         let start = world.started();
         world.finish(&start, outcome);
-        assert_eq!(world.report("a").out_of_sync.unwrap().reason.command(), Some("quorate task run a"));
+        assert_eq!(world.report("a").out_of_sync.unwrap().reason.command(), Some("quorate task retry a"));
         let ticket = world.request("a").unwrap();
         world.succeed();
         assert_eq!((world.events("a").remove(0).tickets, world.notifications), (vec![ticket], vec![reason, "in-sync"]));
@@ -327,7 +327,7 @@ fn a_guard_is_shown_while_paused_and_an_accepted_loss_applies_on_resume() {
     let mut world = World::in_sync(balancer());
     world.tasks.obstacles().set_pause(Some(pause()));
     world.web(&["green"]);
-    assert_eq!((world.reason("a"), world.tasks.view().suggests_command("a", "run")), (Some("guard"), true));
+    assert_eq!((world.reason("a"), world.tasks.view().needs_run_request("a")), (Some("guard"), true));
     world.request("a").unwrap();
     assert_eq!((world.reason("a"), world.starts.len()), (Some("paused"), 0));
     world.tasks.obstacles().set_pause(None);

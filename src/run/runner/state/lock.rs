@@ -100,8 +100,10 @@ impl<'a> StateLock<'a> {
         let line = format!("{text}: {command}");
         run.log_message(&line);
         result.stderr.extend(format!("\n{line}\n").into_bytes());
+        let advice = LockAdvice { text, command };
+        self.dir.blocking_lock.get_or_init(|| advice.clone());
         if run.start.kind.applies() {
-            self.update_usage(|usage| usage.blocked_by = Some(LockAdvice { text, command })).await;
+            self.update_usage(|usage| usage.blocked_by = Some(advice)).await;
         }
     }
 

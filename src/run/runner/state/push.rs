@@ -133,7 +133,11 @@ impl StatePush<'_> {
                 .await?;
         }
         let stored = self.step(StepKind::StatePull).await?;
-        let result = self.push_if_unchanged(origin, content.into(), stored).await?;
+        let result = match (self.push_if_unchanged(origin, content.into(), stored).await, workspace.blocking_lock.get())
+        {
+            (Err(AttemptError::Failed(_)), Some(lock)) => return Ok(PushResult::Locked(lock.clone())),
+            (result, _) => result?,
+        };
         if result == PushResult::Saved {
             Box::pin(StateLocation(self.0).record_version()).await;
         }

@@ -18,6 +18,7 @@ use quorate_core::task::{ObstacleKind, RunId, TaskName};
 use quorate_proto::MemberId;
 use quorate_terraform::apply_effects::PERSIST_ERROR;
 use quorate_terraform::backend_http::{self, ERRORED_STATE_FILE};
+use quorate_terraform::binary::Kind;
 use quorate_terraform::unsaved_file;
 use tracing::warn;
 
@@ -179,7 +180,8 @@ impl StateGuard<'_> {
     /// Holds the task whose run left the unsaved state in this run's directory.
     async fn hold_for_file(&self, task: &TaskName, run: RunId) {
         let (dir, me) = (self.run.dir(), self.run.me);
-        self.place(task, unsaved_state_hold(task, run, me, dir), mark_reported(dir.to_owned(), run)).await;
+        let hold = unsaved_state_hold(task, run, me, dir, self.workspace.binary.kind);
+        self.place(task, hold, mark_reported(dir.to_owned(), run)).await;
     }
 
     /// Places a hold, in the background if there is no leader, and then awaits `then`.
@@ -240,9 +242,9 @@ impl StateGuard<'_> {
 }
 
 /// Builds the hold for a state that a run could not save to a Terraform backend.
-fn unsaved_state_hold(task: &str, run: RunId, me: &MemberId, dir: &Path) -> Hold {
+fn unsaved_state_hold(task: &str, run: RunId, me: &MemberId, dir: &Path, binary: Kind) -> Hold {
     let dir = dir.display().to_string();
-    let push = format!("terraform -chdir={} state push {ERRORED_STATE_FILE}", shell_quote(&dir));
+    let push = format!("{} -chdir={} state push {ERRORED_STATE_FILE}", binary.program(), shell_quote(&dir));
     Hold::unsaved_in_backend(task, run, me, &format!("{dir}/{ERRORED_STATE_FILE}"), &push)
 }
 
@@ -267,7 +269,8 @@ async fn hold_for_orphaned_file(runner: &Runner, dir: PathBuf) {
     }
     drop(runner.terraform.directories.lock(&dir).await);
     let Some(origin) = find().await else { return };
-    let hold = unsaved_state_hold(&origin.task, origin.run, &runner.me, &dir);
+    let binary = runner.terraform.installed_kind(&runner.environment.agent_env).await;
+    let hold = unsaved_state_hold(&origin.task, origin.run, &runner.me, &dir, binary);
     deliver(runner.state.service.clone(), hold_call(&origin.task, hold, &runner.me)).await;
     mark_reported(dir, origin.run).await;
 }

@@ -211,6 +211,24 @@ fn readable_secrets_rerun_only_a_run_that_started_no_process() {
 }
 
 #[test]
+fn readable_secrets_repeat_a_scheduled_run_only_with_retry_later() {
+    let hourly = || on_schedule("a", "0 * * * *");
+    for (enabled, runs) in [(None, 0), (Some(false), 0), (Some(true), 1)] {
+        for mut task in [hourly(), module(hourly())] {
+            task.run.retry_later.enabled = enabled;
+            let mut world = site(vec![without_retry(task.clone())], 0);
+            while world.starts.is_empty() {
+                world.pass(1.0);
+            }
+            let start = world.started();
+            world.fail(&start, "Vault is sealed");
+            world.outage(&vault_down());
+            assert_eq!(world.starts.len(), runs, "{task:?}");
+        }
+    }
+}
+
+#[test]
 fn readable_secrets_repeat_only_a_drift_check_that_failed() {
     for (outcome, checks) in [(failure(), 1), (Outcome::Success, 0)] {
         let mut task = module(on_members("a", None));

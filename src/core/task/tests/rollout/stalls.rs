@@ -171,7 +171,7 @@ fn spare_slots_serve_other_devices_for_as_long_as_no_regular_run_succeeds() {
     world.end("fw0", Outcome::Success);
     world.end("script", Outcome::Success);
     assert_eq!(world.active()[7..], ["b2"], "the spare slots have closed");
-    assert!(world.obstacle("later", ObstacleKind::Queued).text.contains("`target`"));
+    assert!(world.obstacle("later", ObstacleKind::Queued).text.contains("raise `max_parallel`"));
     world.pass(30.0);
     assert_eq!(world.active()[7..], ["b2", "later"]);
 }

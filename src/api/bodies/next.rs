@@ -1,0 +1,88 @@
+//! The body for a task's next step, and the advice that a client derives from it.
+
+use quorate_core::task::ObstacleKind;
+use quorate_core::task::next::{Actor, ENDS_WAIT, NextAction};
+use serde::{Deserialize, Serialize};
+
+use super::open_enum::{OpenEnum, api_enum};
+use super::{ClusterTaskBody, ObstacleBody};
+
+/// The causes for which the leader refuses the request that another obstacle asks for.
+const REFUSES_RUNS: [ObstacleKind; 7] = [
+    ObstacleKind::Disabled,
+    ObstacleKind::Unreadable,
+    ObstacleKind::RevisionUnusable,
+    ObstacleKind::Held,
+    ObstacleKind::ClusterVersion,
+    ObstacleKind::Undefined,
+    ObstacleKind::Guard,
+];
+
+api_enum!(NextAction: Idle = "idle", Run = "run", Finish = "finish", Retry = "retry", PushState = "push-state", Wait = "wait");
+api_enum!(Actor: Agent = "agent", Operator = "operator");
+
+/// What happens next to a task, as the leader's scheduler has decided.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Next"))]
+pub struct NextBody {
+    /// `idle` until a trigger fires, `run`, `finish` the current run, `retry` after a failure, `push-state` to the backend, or
+    /// `wait` until the cause clears. Later versions may add values.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub action: OpenEnum<NextAction>,
+    /// When the run or push is due, or the wait ends, unless something changes first. RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub at: Option<String>,
+    /// Who acts.
+    pub actor: OpenEnum<Actor>,
+    /// The name of the obstacle that leads to this step. Absent if the task has nothing to apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub cause: Option<OpenEnum<ObstacleKind>>,
+    /// Why, and what to check first.
+    pub text: String,
+    /// What an operator can run: to end the wait, or to retry sooner than the agent does. Only the command for the cause
+    /// `guard` or `window` overrides a protection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+}
+
+impl NextBody {
+    /// Whether the cause is one of these.
+    pub fn is_caused_by(&self, kinds: &[ObstacleKind]) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.is_any(kinds))
+    }
+
+    /// Whether a caller should stop waiting for a requested run.
+    pub fn ends_wait(&self) -> bool {
+        self.actor == Actor::Operator && self.is_caused_by(&ENDS_WAIT)
+    }
+}
+
+impl ObstacleBody {
+    /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause, and otherwise its own
+    /// text and command. That is also the fallback for an agent that sends no next step.
+    pub fn advice(&self, next: Option<&NextBody>) -> NextBody {
+        if let Some(next) = next.filter(|next| next.cause.as_ref() == Some(&self.name)) {
+            return next.clone();
+        }
+        let is_refused = next.is_some_and(|next| next.is_caused_by(&REFUSES_RUNS))
+            && self.name.known().is_some_and(ObstacleKind::asks_for_run);
+        let is_retry = self.name.is_any(&[ObstacleKind::Failed, ObstacleKind::Retry, ObstacleKind::Parked]);
+        NextBody {
+            action: if is_retry { NextAction::Retry } else { NextAction::Wait }.into(),
+            at: self.until.clone().filter(|_| !is_refused),
+            actor: if self.command.is_some() { Actor::Operator } else { Actor::Agent }.into(),
+            cause: Some(self.name.clone()),
+            text: self.text.clone(),
+            command: self.command.clone().filter(|_| !is_refused),
+        }
+    }
+}
+
+impl ClusterTaskBody {
+    /// Returns [the advice](ObstacleBody::advice) for one of this task's obstacles.
+    pub fn advice_for(&self, obstacle: &ObstacleBody) -> NextBody {
+        obstacle.advice(self.next.as_ref())
+    }
+}
