@@ -93,6 +93,24 @@ fn running_a_guarded_task_asks_whether_to_override_the_guard() {
 }
 
 #[test]
+fn a_failed_task_shows_its_next_step_and_can_be_retried() {
+    let dir = tempfile::tempdir().unwrap();
+    let device = dir.path().join("up");
+    let site = site(
+        1,
+        &format!("task {{ name = \"lb\"  command = [\"test\", \"-e\", {}]  policy {{ retries = 0 }} }}", json!(device)),
+    );
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks/lb"));
+    browser.wait_for_texts(".problems .command", &["quorate task retry lb"]);
+    std::fs::write(device, "").unwrap();
+    browser.press("Retry");
+    browser.press("Start retry");
+    browser.wait_for_texts("h1 .status", &["in sync"]);
+    assert_eq!(browser.errors(), Vec::<String>::new());
+}
+
+#[test]
 fn a_phone_shows_tasks_that_need_attention_first() {
     let site = site(1, "task { name = \"alpha\"  command = [\"true\"] }");
     open_gate(&site);

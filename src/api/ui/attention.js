@@ -5,7 +5,7 @@ import { tryGet } from "./api.js";
 import { resourceList } from "./resources.js";
 import { permissions } from "./permissions.js";
 import { suggestedRollback } from "./rollback.js";
-import { errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
+import { advised, errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
 
 const PAGES = { task: "tasks", state: "state" };
 /** Problem kinds that the task's status badge already conveys. */
@@ -36,8 +36,8 @@ export function grouped(problems) {
 
 const subjectLink = ({ kind, name }) => (PAGES[kind] ? linkTo(name, PAGES[kind], name) : name);
 
-function description({ kind, obstacle, since, text }) {
-  return obstacle ? obstacleText(obstacle, kind === "behind" && since) : [withCode(text), since ? subline(`Since ${formatTime(since)}`) : null];
+function description({ kind, obstacle, next, since, text }) {
+  return obstacle ? obstacleText(advised(obstacle, next), kind === "behind" && since) : [withCode(text), since ? subline(`Since ${formatTime(since)}`) : null];
 }
 
 function item(problem, pageOf, tasks) {

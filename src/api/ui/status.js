@@ -33,9 +33,12 @@ export const triggerText = (trigger) => (TRIGGER_NOTES.has(trigger) ? `${trigger
 
 export const isBehind = (task) => task.sync?.state === "behind";
 
+/** Returns an obstacle with the text, time and command of the task's next step, if it is that step's cause. */
+export const advised = (obstacle, next) => (obstacle && next?.cause === obstacle.name ? { ...obstacle, text: next.text, until: next.at, command: next.command, action: next.action } : obstacle);
+
 /** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */
-export function obstacleText({ name, text, until }, since) {
-  const verb = ["failed", "retry", "parked"].includes(name) ? "Retries" : "Resumes";
+export function obstacleText({ name, text, until, action }, since) {
+  const verb = ["failed", "retry", "parked"].includes(name) || ["retry", "push-state"].includes(action) ? "Retries" : "Resumes";
   return [withCode(text), subline(
     since ? ["Out of sync for ", relativeTime(since, "for"), ` (${name})`] : `Obstacle: ${name}`,
     until && [` · ${verb} `, relativeTime(until)])];
@@ -45,7 +48,7 @@ export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCall
 
 /** Explains a task's status: the reason, the error summary, and the command that resolves it. */
 export function statusDetails(task) {
-  const obstacle = task.sync?.reason;
+  const obstacle = advised(task.sync?.reason, task.next);
   return [
     obstacle && (!task.summary || task.summary.reason === obstacle.text) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary?.reason),
     errorLine(taskError(task)),

@@ -12,7 +12,7 @@ import { changeCounts, planText, planView, resourceList, summaryText, summaryVie
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
-import { errorLine, errorSummary, statusBadge, statusOf, taskError, triggerText } from "./status.js";
+import { advised, errorLine, errorSummary, failedRun, statusBadge, statusOf, taskError, triggerText } from "./status.js";
 import { activity, conditionText } from "./tasks.js";
 import { timeline } from "./timeline.js";
 
@@ -32,12 +32,14 @@ export function runCells(run) {
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "Trigger", "Epoch", "Error"];
 
 /** Converts obstacles that need no attention, such as a closed window, to entries for the problem list. */
-function otherObstacles({ name, sync, obstacles = [] }, problems) {
+function otherObstacles({ name, sync, next, obstacles = [] }, problems) {
   const isListed = (obstacle) => problems.some((problem) => (problem.obstacle?.name ?? problem.kind) === obstacle.name);
   const reason = sync?.reason;
   const all = [reason, ...obstacles.filter((one) => ![reason?.name, "running"].includes(one.name))];
+  // The agent lists every other command that it would accept as a problem.
+  const commandOf = (obstacle) => (!next || next.cause === obstacle.name || ["paused", "window"].includes(obstacle.name) ? advised(obstacle, next).command : null);
   return all.filter((one) => one && !isListed(one)).map((obstacle) => (
-    { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle, command: obstacle.command }));
+    { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle, next, command: commandOf(obstacle) }));
 }
 
 /** Renders the result of the latest drift check. */
@@ -204,6 +206,11 @@ export function taskPage(name, initialTab, context) {
       button: enabled ? "Enable task" : "Disable task", method: "PATCH", path, body: { enabled }, done: `${name} is ${enabled ? "enabled" : "disabled"}`,
     });
     const group = h("p", { class: "buttons actions", role: "group", "aria-label": `Actions for ${name}` },
+      // Only a leader that sends `next` has this route.
+      task.enabled && task.next && (failedRun(task) || task.next.command === `quorate task retry ${name}`) ? button("Retry", () => act({
+        title: `Retry ${name} now?`, text: "The task will run with its current inputs. A retry never overrides a guard.",
+        button: "Start retry", method: "POST", path: `${path}/retry`, done: `Requested a retry of ${name}`,
+      })) : null,
       // The agent rejects run requests for a disabled task.
       task.enabled ? button("Run now", () => act({
         title: `Run ${name} now?`, text: running ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
