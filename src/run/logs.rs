@@ -17,14 +17,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chrono::SecondsFormat;
+use chrono::{DateTime, SecondsFormat};
 use quorate_base::clock;
 use quorate_core::task::{LogLimits as Bounds, RunId, TaskName};
 use quorate_proto::Epoch;
 use tokio::sync::{Notify, mpsc};
 use tracing::warn;
 
-pub use self::reader::{LogError, LogReader, LogState, Run};
+pub use self::reader::{LogError, LogReader, LogState, RepeatLog, Run};
 use self::table::LogTable;
 use self::text::CompressedLog;
 pub use self::text::LogChunk;
@@ -38,6 +38,10 @@ const LOG_PREFIX: &str = "log/";
 const WRITE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 /// Maximum number of logs queued for writing. Each can be as large as `max_size`.
 const QUEUED_JOBS_MAX: usize = 64;
+/// Starts each line that the agent writes, before its timestamp.
+const MESSAGE_PREFIX: &str = "==> ";
+/// The agent's own messages about a command never exceed this many bytes.
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the store key of a task's log index.
 fn index_key(task: &str) -> String {
@@ -69,6 +73,8 @@ struct State {
     /// Whether the run was inherited from the previous leader, so the text starts at its current attempt. The next
     /// write prepends the stored output of earlier attempts.
     is_missing_start: bool,
+    /// Whether the run was a successful repeat, whose log has a reserved slot.
+    is_repeat: bool,
     /// Number of pending writer jobs for this log.
     pending_jobs: usize,
     /// Whether the text ends with a complete line.
@@ -95,6 +101,7 @@ impl LiveLog {
             is_superseded: false,
             is_tracked_as_leader: false,
             is_missing_start: false,
+            is_repeat: false,
             pending_jobs: 0,
             ends_with_newline: true,
             last_write: None,
@@ -125,6 +132,16 @@ impl LiveLog {
         state.ends_with_newline = true;
     }
 
+    /// Whether a process printed anything. Only the text can tell, because that is all that an executor sends.
+    fn has_process_output(&self) -> bool {
+        let is_message = |line: &str| {
+            let timestamp = line.strip_prefix(MESSAGE_PREFIX).and_then(|rest| rest.split(' ').next());
+            timestamp.is_some_and(|text| DateTime::parse_from_rfc3339(text).is_ok())
+        };
+        self.read(0, MESSAGE_BYTES_MAX)
+            .is_some_and(|(chunk, _)| chunk.text.lines().any(|line| !line.trim().is_empty() && !is_message(line)))
+    }
+
     /// Returns a chunk starting at offset `offset`, and whether it is the last.
     pub(crate) fn read(&self, offset: u64, max_bytes: usize) -> Option<(LogChunk, bool)> {
         let state = self.state();
@@ -137,7 +154,7 @@ impl LiveLog {
 /// Formats an agent message as a log line.
 fn format_message(message: &str, at_line_start: bool) -> String {
     let timestamp = clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true);
-    format!("{}==> {timestamp} {message}\n", if at_line_start { "" } else { "\n" })
+    format!("{}{MESSAGE_PREFIX}{timestamp} {message}\n", if at_line_start { "" } else { "\n" })
 }
 
 /// A job for the log writer.
@@ -247,6 +264,17 @@ impl Logs {
         live_log.state().pending_jobs += 1;
         // The writer only stops on agent shutdown.
         drop(jobs.send(Job::Store { epoch, live_log, timestamp, has_exited: true }));
+    }
+
+    /// Stores the log of a successful repeat in place of the previous one, unless its command printed nothing.
+    pub fn finish_repeat(&self, run: RunId, epoch: Epoch) {
+        match self.get(run).filter(|live_log| live_log.has_process_output()) {
+            Some(live_log) => {
+                live_log.state().is_repeat = true;
+                self.queue_write(run, epoch, true);
+            }
+            None => self.discard(run),
+        }
     }
 
     /// Completes a finished run's log, which is still open if the run finished between attempts.
@@ -401,6 +429,20 @@ mod tests {
         logs.begin(&"web".into(), run(3));
         logs.discard(run(3));
         assert!(logs.get(run(3)).is_none());
+    }
+
+    #[test]
+    fn a_repeat_is_stored_only_if_its_command_printed_anything() {
+        for (output, is_stored) in [("", false), (" \n", false), ("added web-1", true), ("==> added web-1\n", true)] {
+            let (jobs, mut queue) = mpsc::unbounded_channel();
+            let logs = Logs::new(Bounds::default(), Some(jobs));
+            let live_log = logs.begin(&"web".into(), run(1));
+            live_log.push_message("run 1 of web");
+            live_log.push(output);
+            live_log.push_message("success");
+            logs.finish_repeat(run(1), Epoch(1));
+            assert_eq!(matches!(queue.try_recv(), Ok(Job::Store { .. })), is_stored, "{output:?}");
+        }
     }
 
     #[test]

@@ -248,6 +248,7 @@ impl Execution {
         runner.report_end(&report.task, run, report.started_at, &report.outcome);
         match report.log {
             LogAction::Store { epoch, is_last_attempt } => runner.logs.queue_write(run, epoch, is_last_attempt),
+            LogAction::StoreRepeat(epoch) => runner.logs.finish_repeat(run, epoch),
             LogAction::Continue => {}
             LogAction::Close if self.executor.leases.contains(run) => runner.logs.release_as_leader(run),
             LogAction::Close => runner.logs.close(run),

@@ -535,6 +535,8 @@ pub enum LogAction {
         /// Whether this was the last attempt.
         is_last_attempt: bool,
     },
+    /// If the command printed anything, store the log of this repeat in place of the previous one. Otherwise delete it.
+    StoreRepeat(Epoch),
     /// Keep the log open for the next attempt.
     Continue,
     /// Close the log without storing more of it.

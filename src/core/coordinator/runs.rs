@@ -234,11 +234,13 @@ impl Attempt {
     /// Returns what to do with the run's log after this attempt.
     fn log_action(&self, outcome: &Outcome, state: &State) -> LogAction {
         let is_in_progress = state.tasks.view().is_in_progress(self.entry.run);
-        // A successful repeat has no event, so nothing would lead to its log.
+        // A successful repeat has no event, and its log must not displace the logs of other runs.
         let has_no_event =
             || !state.tasks.view().history(&self.task).is_some_and(|it| it.is_latest_success(self.entry.run));
         match self.is_journaled {
-            true if self.kind == RunKind::Apply && *outcome == Outcome::Success && has_no_event() => LogAction::Discard,
+            true if self.kind == RunKind::Apply && *outcome == Outcome::Success && has_no_event() => {
+                if self.task_exists(state) { LogAction::StoreRepeat(self.epoch) } else { LogAction::Discard }
+            }
             true if self.task_exists(state) && self.kind.keeps_log(outcome) => {
                 LogAction::Store { epoch: self.epoch, is_last_attempt: !is_in_progress }
             }

@@ -1,6 +1,9 @@
 //! The index of a task's stored logs, which maps runs to slots. Pure.
 //!
 //! Slots are reused, because every deleted register leaves a tombstone.
+//!
+//! The log of the latest repeat that printed anything has a reserved slot, and does not count toward `keep`. It comes first,
+//! so that an older release, to which it is an ordinary log, evicts it before any other.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +21,7 @@ pub(super) struct StoredLog {
     run_prefix: [u8; 8],
     pub(super) slot: u32,
     /// The run's finish time in Unix seconds, or [`NOT_ENDED`] if it was still in progress.
-    finished_at: i64,
+    pub(super) finished_at: i64,
     /// The length of the text in bytes.
     pub(super) len: u64,
     /// Number of bytes omitted by truncation.
@@ -34,6 +37,8 @@ pub(super) struct Index {
 
 /// The finish time of a run that is in progress or was never seen to finish. Such a log never expires.
 const NOT_ENDED: i64 = i64::MAX;
+/// The slot for the log of a repeat.
+pub(super) const REPEAT_SLOT: u32 = u32::MAX;
 
 impl StoredLog {
     /// Whether the log is incomplete, in which case the leader will complete it.
@@ -83,15 +88,38 @@ impl Index {
         let mut freed_slots: BTreeSet<u32> =
             self.logs.iter().filter(|log| log.run_prefix == id_prefix(run)).map(|it| it.slot).collect_set();
         self.logs.retain(|log| log.run_prefix != id_prefix(run));
-        freed_slots.extend(self.prune(Bounds { keep: limits.keep.saturating_sub(1), ..limits }, finished_at));
+        freed_slots.extend(self.make_room(1, limits, finished_at));
         if limits.keep == 0 {
             return (None, freed_slots);
         }
         let used_slots: BTreeSet<u32> = self.logs.iter().map(|log| log.slot).collect_set();
-        let slot = (0..=u32::MAX).find(|slot| !used_slots.contains(slot)).unwrap_or(0);
+        let slot = (0..REPEAT_SLOT).find(|slot| !used_slots.contains(slot)).unwrap_or(0);
         freed_slots.remove(&slot);
         self.logs.push(StoredLog { run_prefix: id_prefix(run), slot, finished_at, len, omitted_bytes });
         (Some(slot), freed_slots)
+    }
+
+    /// Like [`Self::allocate_slot`] for a repeat, whose log replaces only that of an earlier repeat.
+    pub(super) fn allocate_repeat_slot(
+        &mut self,
+        run: RunId,
+        (len, omitted_bytes): (u64, u64),
+        limits: Bounds,
+        finished_at: i64,
+    ) -> (Option<u32>, BTreeSet<u32>) {
+        let freed_slots = self.remove(run).into_iter().collect_set();
+        if limits.keep == 0 {
+            return (None, freed_slots);
+        }
+        self.logs.retain(|log| log.slot != REPEAT_SLOT);
+        self.logs
+            .insert(0, StoredLog { run_prefix: id_prefix(run), slot: REPEAT_SLOT, finished_at, len, omitted_bytes });
+        (Some(REPEAT_SLOT), freed_slots)
+    }
+
+    /// The log of the latest repeat that printed anything.
+    pub(super) fn repeat(&self) -> Option<&StoredLog> {
+        self.logs.first().filter(|log| log.slot == REPEAT_SLOT)
     }
 
     /// Marks a run's log as incomplete.
@@ -109,9 +137,15 @@ impl Index {
 
     /// Removes logs that are too old, and the oldest ones above the limit. Returns the free slots.
     pub(super) fn prune(&mut self, limits: Bounds, now: i64) -> BTreeSet<u32> {
+        self.make_room(0, limits, now)
+    }
+
+    /// Prunes the logs so that `new_count` more fit. Returns the free slots.
+    fn make_room(&mut self, new_count: usize, limits: Bounds, now: i64) -> BTreeSet<u32> {
         let cutoff = now.saturating_sub(i64::try_from(limits.max_age.as_secs()).unwrap_or(i64::MAX));
-        let excess = self.logs.len().saturating_sub(limits.keep);
-        let mut freed_slots: BTreeSet<u32> = self.logs.drain(..excess).map(|log| log.slot).collect_set();
+        let first = usize::from(limits.keep > 0 && self.repeat().is_some());
+        let end = self.logs.len().saturating_sub(limits.keep.saturating_sub(new_count)).max(first);
+        let mut freed_slots: BTreeSet<u32> = self.logs.drain(first..end).map(|log| log.slot).collect_set();
         freed_slots.extend(self.logs.iter().filter(|log| log.finished_at < cutoff).map(|log| log.slot));
         self.logs.retain(|log| log.finished_at >= cutoff);
         freed_slots
@@ -158,6 +192,24 @@ mod tests {
         assert!(index.find(run(1)).unwrap().is_open() && index.prune(BOUNDS, 1_000_000).is_empty());
         index.allocate_slot(run(1), (2, 0), BOUNDS, 1_000_000);
         assert!(!index.find(run(1)).unwrap().is_open());
+    }
+
+    #[test]
+    fn the_log_of_a_repeat_replaces_only_that_of_a_repeat() {
+        let one = Bounds { keep: 1, ..BOUNDS };
+        let mut index = Index::default();
+        index.allocate_slot(run(1), (1, 0), one, 0);
+        assert_eq!(index.allocate_repeat_slot(run(2), (1, 0), one, 1), (Some(REPEAT_SLOT), BTreeSet::new()));
+        // A long repeat first has an ordinary slot.
+        assert_eq!(index.allocate_slot(run(3), (1, 0), one.with_active_run(), 2), (Some(1), BTreeSet::new()));
+        assert_eq!(index.allocate_repeat_slot(run(3), (2, 0), one, 3), (Some(REPEAT_SLOT), BTreeSet::from([1])));
+        assert_eq!([1, 2, 3].map(|n| index.find(run(n)).is_some()), [true, false, true]);
+        assert_eq!(index.allocate_slot(run(4), (1, 0), one, 50), (Some(0), BTreeSet::new()));
+        assert_eq!(index.repeat(), index.find(run(3)));
+        assert_eq!(index.clone().prune(one, 120), BTreeSet::from([REPEAT_SLOT]), "it expires like any log");
+        let none = Bounds { keep: 0, ..BOUNDS };
+        assert_eq!(index.prune(none, 0), BTreeSet::from([0, REPEAT_SLOT]));
+        assert_eq!(index.allocate_repeat_slot(run(5), (1, 0), none, 0), (None, BTreeSet::new()));
     }
 
     #[test]

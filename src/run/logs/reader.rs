@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use chrono::{DateTime, Utc};
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::records::{TERRAFORM_RUNS, history};
 use quorate_core::task::report::RunEvent;
@@ -25,6 +26,15 @@ pub struct Run {
     pub event: Option<RunEvent>,
     /// The state of the run's log.
     pub log: Option<LogState>,
+}
+
+/// The latest repeat whose command printed anything. It has a log, but no event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepeatLog {
+    /// The run ID.
+    pub run: RunId,
+    /// When the repeat finished, in whole seconds.
+    pub finished_at: DateTime<Utc>,
 }
 
 /// The size and the state of a log.
@@ -99,6 +109,16 @@ impl LogReader {
         let mut states = stored_states.collect_map();
         states.extend(live_states);
         Ok(states)
+    }
+
+    /// Returns the task's latest repeat whose command printed anything, if its log is still stored.
+    pub async fn repeat_log(&self, task: &str) -> Result<Option<RepeatLog>, UnreadableValue> {
+        let index = Index::decode(self.replica.get(&index_key(task)).await?.as_deref());
+        let Some(entry) = index.repeat() else { return Ok(None) };
+        // The index has only a prefix of the run ID.
+        let run = self.replica.get(&slot_key(task, entry.slot)).await?.and_then(|value| CompressedLog::run_of(&value));
+        let finished_at = DateTime::from_timestamp(entry.finished_at, 0);
+        Ok(run.zip(finished_at).map(|(run, finished_at)| RepeatLog { run, finished_at }))
     }
 
     fn live_state(&self, run: RunId) -> Option<LogState> {

@@ -232,6 +232,11 @@ impl CompressedLog {
         codec::encode(&record).unwrap_or_default()
     }
 
+    /// Returns the run that a stored log belongs to.
+    pub(super) fn run_of(bytes: &[u8]) -> Option<RunId> {
+        codec::decode_prefix(bytes).ok().map(|(run, _)| run)
+    }
+
     /// Decodes a run's stored log. Returns `None` if it is unreadable or belongs to another run.
     pub(super) fn decode(bytes: &[u8], run: RunId) -> Option<Self> {
         let EncodedLog { run: stored_run, len, blocks, .. } = codec::decode_frame(bytes).ok()?;

@@ -176,7 +176,13 @@ impl LogWriter {
                     let had_logs = !index.is_empty();
                     let text = self.text_to_store(live_log, &index, *has_exited).await;
                     let limits = if *has_exited { limits } else { limits.with_active_run() };
-                    batch.add_log(&mut index, (task, live_log.run), &text, limits, *timestamp);
+                    if *has_exited && live_log.state().is_repeat {
+                        let size = (text.len(), text.omitted_bytes());
+                        let slots = index.allocate_repeat_slot(live_log.run, size, limits, *timestamp);
+                        batch.write_slots((task, live_log.run), &text, slots);
+                    } else {
+                        batch.add_log(&mut index, (task, live_log.run), &text, limits, *timestamp);
+                    }
                     if !has_exited {
                         index.mark_open(live_log.run);
                     }
@@ -324,7 +330,17 @@ impl Batch {
         limits: Bounds,
         timestamp: i64,
     ) {
-        let (slot, freed_slots) = index.allocate_slot(run, (text.len(), text.omitted_bytes()), limits, timestamp);
+        let slots = index.allocate_slot(run, (text.len(), text.omitted_bytes()), limits, timestamp);
+        self.write_slots((task, run), text, slots);
+    }
+
+    /// Writes a log to the slot that the index allocated, and deletes the slots that it freed.
+    fn write_slots(
+        &mut self,
+        (task, run): (&str, RunId),
+        text: &CompressedLog,
+        (slot, freed_slots): (Option<u32>, BTreeSet<u32>),
+    ) {
         self.entries.extend(freed_slots.into_iter().map(|slot| (slot_key(task, slot), None)));
         if let Some(slot) = slot {
             self.entries.insert(slot_key(task, slot), Some(text.encode(run)));
