@@ -15,6 +15,7 @@
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`retry_policy`] | when and how a failed task runs again |
+//! | [`retention`], [`run_search`] | which events a history keeps, and which of them concern a period or an instance |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
 //! | [`scheduler`], [`slots`] | which ready task starts, and where |
@@ -58,8 +59,10 @@ mod outbox;
 pub mod output;
 pub(crate) mod preemption;
 pub mod report;
+pub(crate) mod retention;
 mod retry_policy;
 mod run_kind;
+pub mod run_search;
 mod scheduler;
 pub mod seen_names;
 mod skip;

@@ -17,7 +17,8 @@ use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::Fingerprint;
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::drift::DriftState;
-use crate::task::report::{EVENTS_MAX, RunEvent};
+use crate::task::report::RunEvent;
+use crate::task::retention::drop_old_events;
 use crate::task::{LastSuccess, SavedHistory, TaskName};
 
 /// The registers that [`read`] needs.
@@ -141,8 +142,10 @@ pub fn read(
             let overlap_index =
                 events.last().and_then(|last| older_events.iter().position(|event| event.id == last.id));
             let older_events = older_events.into_iter().skip(overlap_index.map_or(0, |index| index + 1));
+            let mut events = events.into_iter().chain(older_events).collect();
+            drop_old_events(&mut events);
             SavedHistory {
-                events: events.into_iter().chain(older_events).take(EVENTS_MAX).collect(),
+                events,
                 count: history.count,
                 last_success: LastSuccess { fingerprint: history.last_success, ..LastSuccess::default() },
                 drift: history.drift,

@@ -7,6 +7,7 @@ use chrono::{DateTime, Local};
 use super::applied::InstanceResults;
 use super::input_changes::AttemptInputs;
 use super::report::{RunEvent, RunResult};
+use super::sources::Sources;
 use super::stale_runs::StaleRuns;
 use super::{InputChanges, InputHashes, Inputs, SeenNamesByQuery, Trigger};
 use crate::definition::TaskSpec;
@@ -126,7 +127,7 @@ impl Attempts {
 pub(crate) struct LatestInputs {
     /// The full inputs, or `None` if this leader did not start the attempt.
     full_inputs: Option<AttemptInputs>,
-    /// The [version](super::sources::Sources::version) of the inputs.
+    /// The [version](Sources::version) of the inputs.
     version: u64,
     /// The previous run's inputs, retained while a retry may still be compared with them.
     previous_run: Option<AttemptInputs>,
@@ -149,16 +150,21 @@ impl LatestInputs {
 
     /// Sets the inputs of a starting attempt. Returns how they differ from the previous run's inputs, or `None` if
     /// unknown.
-    pub(super) fn start_attempt(&mut self, inputs: AttemptInputs, version: u64, attempt: u32) -> Option<InputChanges> {
+    pub(super) fn start_attempt(
+        &mut self,
+        inputs: AttemptInputs,
+        sources: &Sources,
+        attempt: u32,
+    ) -> Option<InputChanges> {
         if attempt == 0 {
             self.previous_run = self.full_inputs.take();
         }
         let changes = match &self.previous_run {
             Some(previous) => Some(inputs.changes_since(previous)),
-            None => self.hashes.as_ref().and_then(|previous| inputs.changes_since_hashes(previous)),
+            None => inputs.changes_since_failover(self.hashes.as_deref(), &sources.order),
         };
+        self.version = sources.version(&inputs.spec.name);
         self.full_inputs = Some(inputs);
-        self.version = version;
         changes
     }
 

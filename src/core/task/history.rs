@@ -8,6 +8,7 @@ use super::applied::{AttemptBasis, DesiredState, LastSuccess};
 use super::drift::DriftState;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, SAME_ERROR, Status};
+use super::retention::drop_old_events;
 use super::stale_runs::StaleRuns;
 use super::sync::SyncState;
 use super::{Attempts, RunId, SyncDifference};
@@ -20,7 +21,7 @@ use crate::extensible::UnknownFields;
 pub struct SavedHistory {
     /// The total number of events ever recorded.
     pub count: u64,
-    /// Up to [`EVENTS_MAX`] events, latest first.
+    /// The latest [`EVENTS_MAX`] events, and as many that are not repeated failures, latest first.
     pub events: VecDeque<RunEvent>,
     /// The task's latest successful apply.
     pub last_success: LastSuccess,
@@ -97,7 +98,7 @@ pub(super) struct History {
 impl History {
     /// Replaces the history with one that a previous leader stored.
     pub(super) fn restore(&mut self, mut saved: SavedHistory) {
-        saved.events.truncate(EVENTS_MAX);
+        drop_old_events(&mut saved.events);
         saved.attempts.restore(saved.events.iter().rev());
         self.is_dirty = false;
         self.reported = ReportedSyncState::from_history(&saved);
@@ -193,7 +194,7 @@ impl History {
         }
     }
 
-    /// Adds the latest event, and drops the oldest events beyond the limit.
+    /// Adds the latest event, and drops the events that the history no longer keeps.
     fn push(&mut self, mut event: RunEvent) {
         event.error = event.error.map(|error| truncate_error(error, ERROR_MAX));
         // Each run has one event. It already exists if it reached a majority before this leadership term.
@@ -204,7 +205,7 @@ impl History {
         }
         self.is_dirty = true;
         self.saved.events.push_front(event);
-        self.saved.events.truncate(EVENTS_MAX);
+        drop_old_events(&mut self.saved.events);
     }
 
     /// Stores the result of a drift check.
@@ -311,9 +312,9 @@ impl History {
         true
     }
 
-    /// Returns the stored events since the last successful run, latest first.
+    /// Returns the events since the last successful run, latest first. It omits the oldest ones, which may have gaps.
     pub(super) fn since_success(&self) -> impl Iterator<Item = &RunEvent> {
-        self.saved.events.iter().take_while(|event| !event.is_success())
+        self.saved.events.iter().take(EVENTS_MAX).take_while(|event| !event.is_success())
     }
 
     /// Records a skipped run. The previous run's inputs and plan remain valid.

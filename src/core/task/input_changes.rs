@@ -2,7 +2,8 @@
 //!
 //! The leader compares the inputs with those of the previous run. The names and hashes of the latest run's inputs are
 //! persisted ([`InputHashes`]), so that the next leader can do the same for its first run of the task. If there were
-//! too many to store, the API reports the changes as unknown.
+//! too many to store, the API reports the changes as unknown. A hash cannot name a removed instance, so the next leader
+//! also uses the instances in `progress/<task>`, if the task has that record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::output::Inputs;
+use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::{TaskSpec, Work};
-use crate::definition::{Data, Instance};
+use crate::definition::{Data, Instance, Query};
 use crate::extensible::is_default;
+use crate::rollout::RolloutOrder;
+use crate::rollout::wait::InstanceName;
 
 /// The maximum number of names listed per run, which keeps the list readable and small to store.
 pub(super) const NAMES_MAX: usize = 12;
@@ -124,7 +128,26 @@ pub struct InputChanges {
     pub omitted_causes: u32,
 }
 
+impl ChangedItem {
+    /// Whether the item is an instance with this ID. Only the start of a long ID is stored.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.kind == ChangedKind::Service && self.name == id[..id.floor_char_boundary(NAME_MAX)]
+    }
+
+    /// Whether a name is the ID of this changed instance of `task`, or its address if the caller may see that.
+    pub fn has_name(&self, name: &InstanceName, task: &str, roles: &ScopedRoles) -> bool {
+        let has_address = || self.address.as_deref().is_some_and(|address| name.matches_endpoint(address));
+        self.has_id(name.as_str()) || has_address() && roles.allows_task(Role::Operate, task)
+    }
+}
+
 impl InputChanges {
+    /// Whether no input changed. New output from a health check counts as a changed instance, but is not a cause.
+    pub(super) fn is_only_noise(&self) -> bool {
+        let is_noise = |input: &InputChange| input.kind == ChangedKind::Service && input.added + input.removed == 0;
+        self.causes.is_empty() && self.omitted_causes + self.omitted_names == 0 && self.names.iter().all(is_noise)
+    }
+
     /// Returns the causes as one line, such as `-web-1 10.0.0.1:80, +web-7 10.0.0.7:80`, or `None` if there are none.
     pub(super) fn describe_causes(&self) -> Option<String> {
         let describe = |ChangedItem { change, name, address, .. }: &ChangedItem| {
@@ -205,7 +228,7 @@ impl AttemptInputs {
             add(ChangedKind::Member, id, 0, hash(member));
         }
         for data in self.inputs.data.values().map(|data| Some(data.as_ref())) {
-            for ((service, key), instance) in instances(data) {
+            for ((service, key), instance) in instances(data.map_or(&[], Data::instances)) {
                 add(ChangedKind::Service, service, hash(&key), hash(instance));
             }
             for (name, tags) in catalog(data) {
@@ -225,15 +248,42 @@ impl AttemptInputs {
     }
 
     /// Returns the changes since a run under another leader, or `None` if unknown.
-    pub(super) fn changes_since_hashes(&self, before: &InputHashes) -> Option<InputChanges> {
+    pub(super) fn changes_since_failover(
+        &self,
+        hashes: Option<&InputHashes>,
+        order: &RolloutOrder,
+    ) -> Option<InputChanges> {
+        let stored: Vec<&Instance> = order.possibly_applied(&self.spec.name).collect();
+        hashes
+            .and_then(|hashes| self.changes_since_hashes(hashes, &stored))
+            .or_else(|| self.instance_changes_since(order.last_applied(&self.spec.name)))
+    }
+
+    /// Compares only the instances. If they are the same or unknown, so are the changes.
+    fn instance_changes_since<'a>(
+        &self,
+        applied: impl Iterator<Item = (&'a Query, &'a [Instance])>,
+    ) -> Option<InputChanges> {
+        let mut counts = ChangeCounts::default();
+        for (query, before) in applied {
+            counts.compare_instances(before, self.inputs.data.get(query).map_or(&[], |data| data.instances()));
+        }
+        Some(counts.into_changes()).filter(|changes| !changes.causes.is_empty())
+    }
+
+    /// Compares with the hashes of an earlier run. `stored` has the instances that the task may have applied.
+    fn changes_since_hashes(&self, before: &InputHashes, stored: &[&Instance]) -> Option<InputChanges> {
         let before = before.by_name.as_ref()?;
         let after = self.hashes().by_name?;
         let mut counts = ChangeCounts::default();
         let empty = BTreeMap::new();
         let keys = before.keys().chain(after.keys()).collect_set();
         let current_instances = self.inputs.data.values().flat_map(|data| data.instances());
-        let instances_by_hash: BTreeMap<u32, &Instance> =
-            current_instances.map(|instance| (hash(&instance.key()), instance)).collect_map();
+        // The latest version of an instance comes last, and replaces the others.
+        let mut instances_by_hash: BTreeMap<u32, &Instance> = BTreeMap::new();
+        for instance in stored.iter().rev().copied().chain(current_instances) {
+            instances_by_hash.insert(hash(&instance.key()), instance);
+        }
         for key @ (kind, name) in keys {
             for (key_hash, change, ..) in
                 differences(before.get(key).unwrap_or(&empty), after.get(key).unwrap_or(&empty))
@@ -242,7 +292,7 @@ impl AttemptInputs {
                 match instances_by_hash.get(key_hash) {
                     _ if *kind != ChangedKind::Service => {}
                     Some(instance) => counts.add_instance_cause(change, instance),
-                    // Only the hash of a removed instance is stored.
+                    // Only the hash of this removed instance is stored.
                     None => counts.omitted_causes += 1,
                 }
             }
@@ -307,16 +357,11 @@ impl ChangeCounts {
 
     /// Adds a changed instance to the causes, with its address.
     fn add_instance_cause(&mut self, change: ChangeAction, instance: &Instance) {
-        let address = match (truncate_name(&instance.address), instance.port) {
-            (host, 0) => host,
-            (host, port) if host.contains(':') => format!("[{host}]:{port}"),
-            (host, port) => format!("{host}:{port}"),
-        };
         self.add_cause(ChangedItem {
             change,
             kind: ChangedKind::Service,
             name: truncate_name(&instance.id),
-            address: Some(address),
+            address: Some(endpoint(instance)),
         });
     }
 
@@ -342,17 +387,21 @@ impl ChangeCounts {
         }
     }
 
+    fn compare_instances(&mut self, before: &[Instance], after: &[Instance]) {
+        for ((service, _), change, instance, old) in differences(&instances(before), &instances(after)) {
+            self.record(ChangedKind::Service, service, change);
+            // Changes in health check output would drown out the relevant ones.
+            if old.is_none_or(|old| old.digest() != instance.digest()) {
+                self.add_instance_cause(change, instance);
+            }
+        }
+    }
+
     /// Adds the differences between two responses to a query.
     fn compare_data(&mut self, before: Option<&Data>, after: Option<&Data>) {
         match before.or(after) {
             Some(Data::Services(_)) => {
-                for ((service, _), change, instance, old) in differences(&instances(before), &instances(after)) {
-                    self.record(ChangedKind::Service, service, change);
-                    // Changes in health check output would drown out the relevant ones.
-                    if old.is_none_or(|old| old.digest() != instance.digest()) {
-                        self.add_instance_cause(change, instance);
-                    }
-                }
+                self.compare_instances(before.map_or(&[], Data::instances), after.map_or(&[], Data::instances));
             }
             Some(Data::Catalog(_)) => {
                 self.compare(ChangedKind::CatalogService, &catalog(before), &catalog(after));
@@ -383,6 +432,15 @@ impl ChangeCounts {
         let names =
             names.map(|((kind, name), [removed, added, changed])| InputChange { kind, name, added, removed, changed });
         InputChanges { names: names.collect(), omitted_names, causes: self.causes, omitted_causes: self.omitted_causes }
+    }
+}
+
+/// Formats an instance's address and port, as a run's causes list them.
+pub(super) fn endpoint(instance: &Instance) -> String {
+    match (truncate_name(&instance.address), instance.port) {
+        (host, 0) => host,
+        (host, port) if host.contains(':') => format!("[{host}]:{port}"),
+        (host, port) => format!("{host}:{port}"),
     }
 }
 
@@ -425,9 +483,8 @@ fn variables(spec: &TaskSpec) -> BTreeMap<&String, &String> {
     if let Work::Terraform(work) = &spec.work { work.variables.iter().collect_map() } else { BTreeMap::new() }
 }
 
-fn instances(data: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
-    let Some(Data::Services(service_instances)) = data else { return BTreeMap::new() };
-    service_instances.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect_map()
+fn instances(list: &[Instance]) -> BTreeMap<(&str, String), &Instance> {
+    list.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect_map()
 }
 
 #[cfg(test)]
@@ -500,7 +557,10 @@ mod tests {
         let names: Vec<_> = changes.causes.iter().map(|cause| cause.name.as_str()).collect();
         assert_eq!(names, ["2", "cfg/old", "a2", "3", "api", "a3", "1", "cfg/pass"]);
         assert_eq!(changes.causes.remove(0), removed, "the hashes do not name this one");
-        assert_eq!(after.changes_since_hashes(&before.hashes()), Some(InputChanges { omitted_causes: 1, ..changes }));
+        assert_eq!(
+            after.changes_since_hashes(&before.hashes(), &[]),
+            Some(InputChanges { omitted_causes: 1, ..changes })
+        );
         assert!(!format!("{:?}", before.hashes()).contains("hunter"));
         assert_eq!(after.changes_since(&after.clone()), InputChanges::default());
     }
@@ -511,7 +571,7 @@ mod tests {
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
         let after = AttemptInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
         assert_eq!(told(&after.changes_since(&before)), [("definition", "command", [0, 0, 1])]);
-        assert_eq!(after.changes_since_hashes(&before.hashes()), Some(after.changes_since(&before)));
+        assert_eq!(after.changes_since_hashes(&before.hashes(), &[]), Some(after.changes_since(&before)));
         let module = after.changes_since(&before).with_module_change("./edge");
         assert_eq!(told(&module)[1], ("module", "./edge", [0, 0, 1]));
     }
@@ -527,7 +587,7 @@ mod tests {
         let ids: Vec<String> = (0..=STORED_HASHES_MAX).map(|n| format!("m{n}")).collect();
         let many = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
         assert_eq!(
-            (many.changes_since_hashes(&empty.hashes()), empty.changes_since_hashes(&many.hashes())),
+            (many.changes_since_hashes(&empty.hashes(), &[]), empty.changes_since_hashes(&many.hashes(), &[])),
             (None, None)
         );
     }

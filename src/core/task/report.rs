@@ -329,7 +329,7 @@ impl TaskReport {
     }
 }
 
-/// The number of events retained per task.
+/// The number of a task's latest events that are retained. Older ones may be retained too, up to twice this number in all.
 pub const EVENTS_MAX: usize = 100;
 /// The number of recent events that a report shows and that determine the status, as in CTS.
 pub const EVENTS_SHOWN: usize = 5;

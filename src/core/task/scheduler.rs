@@ -253,7 +253,7 @@ impl Scheduler {
         self.targets.acquire(task_state.name(), run.id);
         let executor = executor.and_then(|member| self.assign(task_state, run.id, member));
         let run_inputs = AttemptInputs { spec: spec.clone(), inputs: inputs.clone() };
-        task_state.begin_attempt(run, basis, run_inputs, sources.version(&spec.name), at);
+        task_state.begin_attempt(run, basis, run_inputs, sources, at);
         if let Some(trigger) =
             pending.as_ref().filter(|it| it.trigger == Trigger::DriftCheck).and_then(|it| it.deferred_noise)
         {

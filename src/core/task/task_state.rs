@@ -726,7 +726,7 @@ impl TaskState {
         mut run: Run,
         mut basis: AttemptBasis,
         inputs: AttemptInputs,
-        inputs_version: u64,
+        sources: &super::sources::Sources,
         at: Moment,
     ) {
         // The sync status does not cover `module_input` data.
@@ -743,7 +743,7 @@ impl TaskState {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             basis.follows_stale_runs = true;
             self.last_run.discarded_inputs = None;
-            let changes = self.history.attempts_mut().latest.start_attempt(inputs, inputs_version, run.attempt.number);
+            let changes = self.history.attempts_mut().latest.start_attempt(inputs, sources, run.attempt.number);
             run.input_changes = changes.map(Arc::new);
             self.history.sync_mut().inspected_instances_hash = None;
         } else if run.kind == RunKind::Destroy {

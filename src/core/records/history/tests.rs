@@ -25,7 +25,7 @@ impl Leader {
     fn add(&mut self, event: RunEvent) {
         self.kept.count += 1;
         self.kept.events.push_front(event);
-        self.kept.events.truncate(EVENTS_MAX);
+        drop_old_events(&mut self.kept.events);
     }
 
     fn write(&mut self, number: u8) {
@@ -43,6 +43,18 @@ impl Leader {
         let (mut histories, written) = read(&self.values, &mut Undecodable::new());
         Self { kept: histories.remove("t").unwrap(), written: written["t"], values: self.values.clone() }
     }
+}
+
+#[test]
+fn the_runs_before_an_outage_are_read_back_after_every_write() {
+    let mut leader = Leader::default();
+    for n in 1..=330 {
+        let result = if n <= 110 { RunResult::Success } else { RunResult::Failure };
+        leader.add(RunEvent { result, input_changes: None, resources: None, ..event(n) });
+        leader.write(7);
+        assert_eq!(leader.successor().kept.events, leader.kept.events, "after {n}");
+    }
+    assert_eq!(leader.kept.events.len(), 200);
 }
 
 #[test]

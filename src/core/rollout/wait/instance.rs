@@ -83,6 +83,15 @@ impl InstanceName {
         self.is_id_of(instance) || self.is_address_of(instance) || self.is_workload_of(instance)
     }
 
+    /// Whether the name refers to this `ADDRESS[:PORT]`.
+    pub(crate) fn matches_endpoint(&self, endpoint: &str) -> bool {
+        Self::parse(endpoint).is_ok_and(|other| self.is_endpoint(&other.host, other.port.unwrap_or_default()))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.text
+    }
+
     /// Whether the name could belong to a pod that no inventory has reported to this leader.
     pub fn may_be_unknown_pod(&self) -> bool {
         self.pod_instances.as_ref().is_some_and(BTreeSet::is_empty)
@@ -92,7 +101,8 @@ impl InstanceName {
         self.pod_instances.as_ref().is_some_and(|ids| !ids.is_empty())
     }
 
-    pub(super) fn is_ip(&self) -> bool {
+    /// Whether the name is an IP address, with or without a port.
+    pub fn is_ip(&self) -> bool {
         self.ip.is_some()
     }
 
@@ -171,10 +181,14 @@ impl InstanceName {
     }
 
     fn is_address_of(&self, instance: &Instance) -> bool {
-        self.port.is_none_or(|port| port == instance.port)
+        self.is_endpoint(&instance.address, instance.port)
+    }
+
+    fn is_endpoint(&self, address: &str, port: u16) -> bool {
+        self.port.is_none_or(|own_port| own_port == port)
             && match self.ip {
-                Some(ip) => instance.address.trim_matches(['[', ']']).parse() == Ok(ip),
-                None => instance.address.eq_ignore_ascii_case(&self.host),
+                Some(ip) => address.trim_matches(['[', ']']).parse() == Ok(ip),
+                None => address.eq_ignore_ascii_case(&self.host),
             }
     }
 }

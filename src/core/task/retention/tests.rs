@@ -1,0 +1,58 @@
+use std::sync::Arc;
+
+use chrono::DateTime;
+
+use super::*;
+use crate::task::report::RunResult::{self, Cancelled, Failure, Success, TimedOut};
+use crate::task::{ChangedKind, InputChange, InputChanges, RunId};
+
+/// A history whose events are numbered by their epoch, from 1.
+#[derive(Default)]
+struct Events(VecDeque<RunEvent>);
+
+impl Events {
+    fn add(&mut self, count: usize, result: RunResult, change: Option<&InputChange>) {
+        for _ in 0..count {
+            let number = self.0.front().map_or(1, |latest| latest.epoch + 1);
+            let mut event =
+                RunEvent::new(RunId::from_u128(number.into()), result, "retry", number, DateTime::default());
+            let names = change.into_iter().cloned().collect();
+            event.input_changes = Some(Arc::new(InputChanges { names, ..InputChanges::default() }));
+            self.0.push_front(event);
+            drop_old_events(&mut self.0);
+        }
+    }
+
+    fn numbers(&self) -> Vec<u64> {
+        self.0.iter().rev().map(|event| event.epoch).collect()
+    }
+}
+
+fn service(removed: u32, changed: u32) -> InputChange {
+    InputChange { kind: ChangedKind::Service, name: "web".to_owned(), added: 0, removed, changed }
+}
+
+#[test]
+fn an_outage_keeps_the_earlier_runs_and_its_first_failure() {
+    let mut events = Events::default();
+    events.add(150, Success, None);
+    assert_eq!(events.numbers(), (51..=150).collect::<Vec<_>>());
+    events.add(300, Failure, None);
+    events.add(50, TimedOut, None);
+    assert_eq!(events.numbers(), (52..=151).chain(401..=500).collect::<Vec<_>>());
+    events.add(100, Success, None);
+    assert_eq!(events.numbers(), (501..=600).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_failure_is_kept_if_it_has_a_change_or_follows_no_failure() {
+    let mut events = Events::default();
+    events.add(2, Failure, None);
+    events.add(1, Failure, Some(&service(1, 0)));
+    events.add(1, Failure, Some(&InputChange { kind: ChangedKind::Variable, ..service(0, 1) }));
+    events.add(1, Cancelled, None);
+    events.add(2, Failure, None);
+    // New output from a health check changes no input.
+    events.add(200, Failure, Some(&service(0, 1)));
+    assert_eq!(events.numbers(), [1, 3, 4, 5, 6].into_iter().chain(108..=207).collect::<Vec<_>>());
+}
