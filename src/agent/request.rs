@@ -120,6 +120,7 @@ impl_from_response! {
     Result<WaitStatus, wait::WaitError>: ChangeResponse::Wait(status) => status;
     InstanceList: ChangeResponse::Instances(list) => list;
     Result<Vec<InstanceLocation>, wait::WaitError>: ChangeResponse::Locations(locations) => locations;
+    Result<Box<quorate_core::task::explain::KnownInstances>, wait::WaitError>: ChangeResponse::KnownInstances(known) => known;
     InputsView: ChangeResponse::Inputs(inputs) => inputs;
     Option<MemberId>: ChangeResponse::SteppedDown(successor) => Some(successor), ChangeResponse::Done => None;
 }

@@ -16,6 +16,7 @@
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`retry_policy`] | when and how a failed task runs again |
 //! | [`retention`], [`run_search`] | which events a history keeps, and which of them concern a period or an instance |
+//! | [`explain`] | why a task has an instance or not |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
 //! | [`scheduler`], [`slots`] | which ready task starts, and where |
@@ -41,6 +42,7 @@ mod conflicts;
 mod document;
 pub mod drift;
 mod executor_view;
+pub mod explain;
 mod gate;
 mod guards;
 mod history;

@@ -5,6 +5,7 @@ pub mod client;
 pub mod error;
 mod gzip;
 mod key_listing;
+mod lookup;
 mod node_dump;
 mod permissions;
 mod plan;

@@ -7,6 +7,7 @@ mod client;
 mod http_sd;
 mod kubernetes;
 mod lister;
+mod lookup;
 mod nomad;
 mod output;
 mod polls;
@@ -26,7 +27,9 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{InventoryQuery, Query, QueryFault, SourceId};
+use quorate_core::rollout::wait::InstanceName;
 use quorate_core::task::SeenNames;
+use quorate_core::task::explain::Lookup;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -327,6 +330,12 @@ impl Source for Inventory {
                 }
             }
         });
+    }
+
+    fn look_up<'a>(&'a self, queries: &'a [Query], name: &'a InstanceName) -> BoxFuture<'a, BTreeMap<Query, Lookup>> {
+        let listing = self.listing();
+        let search = |query: &Query| Some((query.clone(), lookup::search(&listing, &as_inventory_query(query)?, name)));
+        Box::pin(std::future::ready(queries.iter().filter_map(search).collect_map()))
     }
 
     fn health(&self) -> Health {

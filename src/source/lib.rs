@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_core::definition::{Data, PodEndpoints, Query, QueryFault, SourceId};
+use quorate_core::rollout::wait::InstanceName;
 use quorate_core::task::SeenNames;
+use quorate_core::task::explain::Lookup;
 
 pub use self::registry::Registry;
 
@@ -51,6 +53,10 @@ pub trait Source: Send + Sync {
 
     /// Reads these watched queries again, and sends [`Update::Refreshed`] for each after its data. A failure sends nothing.
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: Duration);
+
+    /// Searches the services of these queries for an instance, regardless of its health and of their filters. Sends no
+    /// update, and never sends `name` to the source.
+    fn look_up<'a>(&'a self, queries: &'a [Query], name: &'a InstanceName) -> BoxFuture<'a, BTreeMap<Query, Lookup>>;
 
     /// The state of the watches.
     fn health(&self) -> Health;

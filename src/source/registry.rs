@@ -1,10 +1,14 @@
 //! The list of an agent's sources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::join_all;
 use quorate_base::runtime;
-use quorate_core::definition::{QueryFault, SourceId};
+use quorate_cluster::collections::Collect as _;
+use quorate_core::definition::{Query, QueryFault, Site, SourceId};
+use quorate_core::rollout::wait::InstanceName;
+use quorate_core::task::explain::Lookup;
 use tokio::sync::mpsc;
 
 use super::consul::{self, Consul, ConsulError};
@@ -86,6 +90,24 @@ impl Registry {
         source.ok_or_else(|| {
             QueryFault::new(format_args!("tasks need {id}, and this agent has no `{}` block for it", id.kind()))
         })
+    }
+
+    /// [Looks an instance up](Source::look_up) in all sites at once, so that one that hangs delays no other.
+    pub async fn look_up(&self, queries: BTreeSet<Query>, name: &InstanceName) -> BTreeMap<Query, Lookup> {
+        let mut by_site = BTreeMap::<Site, Vec<Query>>::new();
+        for query in queries {
+            by_site.entry(query.site()).or_default().push(query);
+        }
+        let lookups = by_site.into_iter().map(|(site, queries)| async move {
+            match self.get(&site.source) {
+                Ok(source) => source.look_up(&queries, name).await,
+                Err(fault) => {
+                    let failed = Lookup { errors: [fault.message].into(), ..Lookup::default() };
+                    queries.into_iter().map(|query| (query, failed.clone())).collect_map()
+                }
+            }
+        });
+        join_all(lookups).await.into_iter().flatten().collect_map()
     }
 
     /// Returns the Consul client, for one-off requests.

@@ -106,6 +106,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Locate(name, roles) => {
             Ok(Unchanged(ChangeResponse::Locations(cx.state.tasks.waits().locate(&name, &roles))))
         }
+        Request::Explain { name, patterns, roles } => {
+            let known = cx.state.tasks.waits().explain(&name, patterns, roles);
+            Ok(Unchanged(ChangeResponse::KnownInstances(known.map(Box::new))))
+        }
         Request::ShowInstances { task, limit } => {
             cx.task(&task)?;
             Ok(Unchanged(ChangeResponse::Instances(cx.state.tasks.waits().instances(&task, limit))))

@@ -29,6 +29,7 @@ use crate::rollout::wait::{InstanceLocation, InstanceName, WaitError, WaitPoll, 
 use crate::rollout::{Outputs, RolloutBlocks};
 use crate::rules::Rules;
 use crate::state::holds::Replacement;
+use crate::task::explain::KnownInstances;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
 use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, SeenNames, StartAttempt, TaskError, TaskName};
@@ -161,6 +162,8 @@ pub enum Request {
     Wait(Box<WaitPoll>),
     /// Find the tasks that include an instance, among those that these roles may read.
     Locate(InstanceName, ScopedRoles),
+    /// Return what the tasks that match these patterns know about each instance with this name.
+    Explain { name: InstanceName, patterns: Vec<String>, roles: ScopedRoles },
     /// Transfer leadership. The response is sent once this agent is no longer the leader.
     StepDown,
     /// Remove a member that is down, and its vote.
@@ -217,6 +220,8 @@ pub enum ChangeResponse {
     Wait(Result<WaitStatus, WaitError>),
     /// The response to [`Request::Locate`].
     Locations(Result<Vec<InstanceLocation>, WaitError>),
+    /// The response to [`Request::Explain`].
+    KnownInstances(Result<Box<KnownInstances>, WaitError>),
     /// The leader's response to [`Request::Reload`].
     Reloaded(ReloadDiff),
     /// The expected successor after [`Request::StepDown`].

@@ -108,6 +108,29 @@ impl<'a> Device<'a> {
         list
     }
 
+    /// Returns each matching instance that is listed or that the device may have, with its presence and whether it is
+    /// listed. `listed` has only matching instances.
+    pub(crate) fn locate(
+        &self,
+        listed: &[&'a Instance],
+        matches: impl Fn(&Instance) -> bool,
+    ) -> Vec<(&'a Instance, Presence, bool)> {
+        let mut found: Vec<(&Instance, Presence, bool)> = Vec::new();
+        for (device, listed) in self.split_by_key(listed.iter().copied()).into_values() {
+            let first_of_key = found.len();
+            for instance in listed.iter().copied().chain(device.instances()).filter(|instance| matches(instance)) {
+                let is_same = |other: &Instance| {
+                    (&other.name, &other.address, other.port) == (&instance.name, &instance.address, instance.port)
+                };
+                if !found[first_of_key..].iter().any(|(other, ..)| is_same(other)) {
+                    let versions: Vec<_> = listed.iter().copied().filter(|other| is_same(other)).collect();
+                    found.push((instance, device.presence(is_same, &versions), !versions.is_empty()));
+                }
+            }
+        }
+        found
+    }
+
     /// Returns the state of a listed instance. Only [`Self::presence`] makes it applied; the rest explains why not.
     fn state(&self, instance: &Instance, baseline: &BTreeSet<u64>) -> InstanceState {
         let is_same = |it: &Instance| routing_fields(it) == routing_fields(instance);

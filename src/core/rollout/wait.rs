@@ -42,7 +42,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent waits.
 const WAITS_MAX: usize = 4_096;
 /// The status of an instance whose checks all pass.
-const PASSING: &str = "passing";
+pub(crate) const PASSING: &str = "passing";
 
 /// What a caller waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -227,7 +227,7 @@ async fn verify_first_response(
 }
 
 /// Returns the read permissions for the services or key that the query selects. The token needs at least one of them.
-fn query_permissions(query: &ConsulQuery) -> Vec<Permission> {
+pub(super) fn query_permissions(query: &ConsulQuery) -> Vec<Permission> {
     match query {
         ConsulQuery::Service(query) => vec![Permission::Service(query.name.clone())],
         ConsulQuery::Kv(query) => vec![Permission::Key(query.path.clone())],

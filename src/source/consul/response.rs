@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use base64::Engine as _;
+use quorate_base::plain_text::is_control;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Instance;
 use serde::Deserialize;
@@ -13,6 +14,9 @@ use serde::de::DeserializeOwned;
 
 use super::node_dump::NodeDump;
 use super::request::Endpoint;
+
+/// The maximum number of characters that are quoted from a check's name, output or notes.
+const QUOTED_MAX: usize = 300;
 
 /// The parsed data of one response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,10 +150,52 @@ struct Check {
     node: String,
     #[serde(rename = "CheckID")]
     id: String,
+    name: Option<String>,
     status: String,
+    #[serde(rename = "ServiceID")]
+    service_id: Option<String>,
     service_name: String,
     output: Option<String>,
+    notes: Option<String>,
     modify_index: u64,
+}
+
+impl Check {
+    fn is_maintenance(&self) -> bool {
+        self.id == "_node_maintenance" || self.id.starts_with("_service_maintenance:")
+    }
+
+    /// Describes the check in one line, unless it is passing.
+    fn problem(&self) -> Option<String> {
+        let is_node_check = self.service_id.as_deref().is_none_or(str::is_empty);
+        let (problem, detail) = if self.is_maintenance() {
+            (format!("the {} is in maintenance", if is_node_check { "node" } else { "instance" }), &self.notes)
+        } else if self.status == "passing" {
+            return None;
+        } else {
+            let name = quote(self.name.as_deref().filter(|name| !name.is_empty()).unwrap_or(&self.id));
+            let kind = if is_node_check { "node check" } else { "check" };
+            (format!("{kind} \"{name}\" is {}", quote(&self.status)), &self.output)
+        };
+        let detail = quote(detail.as_deref().unwrap_or_default());
+        Some(if detail.is_empty() { problem } else { format!("{problem}: {detail}") })
+    }
+}
+
+/// Shortens text that anyone who registers a check can choose, to one line without control characters.
+fn quote(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || is_control(c)).filter(|word| !word.is_empty());
+    let line = words.collect::<Vec<_>>().join(" ");
+    line.char_indices().nth(QUOTED_MAX).map_or_else(|| line.clone(), |(end, _)| format!("{}…", &line[..end]))
+}
+
+/// Parses the instances of a service, each with a description of its checks that are not passing.
+pub(super) fn parse_with_problems(body: &[u8]) -> Result<Vec<(Instance, Vec<String>)>, String> {
+    let with_problems = |entry: Entry| {
+        let problems = entry.checks.iter().flatten().filter_map(Check::problem).collect();
+        (instance(entry, false), problems)
+    };
+    Ok(json::<Vec<Entry>>(body)?.into_iter().map(with_problems).collect())
 }
 
 fn parse_instances(body: &[u8], with_weights: bool) -> Result<Vec<Instance>, String> {
@@ -197,7 +243,7 @@ fn instance(entry: Entry, with_weight: bool) -> Instance {
 fn aggregate_status(checks: &[Check]) -> &'static str {
     let mut worst = 0;
     for check in checks {
-        if check.id == "_node_maintenance" || check.id.starts_with("_service_maintenance:") {
+        if check.is_maintenance() {
             return "maintenance";
         }
         worst = worst.max(match check.status.as_str() {

@@ -9,9 +9,12 @@ use quorate_base::secret::without_credentials;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::definition::{Query, QueryFault};
+use quorate_core::rollout::wait::InstanceName;
 use quorate_core::task::SeenNames;
+use quorate_core::task::explain::Lookup;
 use tokio::sync::{Mutex, mpsc};
 
+use super::lookup::Lookups;
 use super::probe::Probe;
 use super::watch_faults::WatchFaults;
 use super::{Client, ConsulError, Settings, Watcher};
@@ -23,6 +26,7 @@ pub struct Consul {
     watcher: Watcher,
     address: String,
     probe: Mutex<(Probe, WatchFaults)>,
+    lookups: Lookups,
 }
 
 impl Consul {
@@ -34,7 +38,12 @@ impl Consul {
     ) -> Result<Self, ConsulError> {
         let (watcher, receiver) = Watcher::new(settings, seed).await?;
         runtime::spawn(forward_updates(receiver, updates));
-        Ok(Self { watcher, address: without_credentials(&settings.address), probe: Mutex::default() })
+        Ok(Self {
+            watcher,
+            address: without_credentials(&settings.address),
+            probe: Mutex::default(),
+            lookups: Lookups::default(),
+        })
     }
 
     /// Returns the client, for one-off requests.
@@ -60,6 +69,10 @@ impl Source for Consul {
 
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: std::time::Duration) {
         self.watcher.refresh(queries.iter().filter_map(as_consul_query).collect_set(), requested_at);
+    }
+
+    fn look_up<'a>(&'a self, queries: &'a [Query], name: &'a InstanceName) -> BoxFuture<'a, BTreeMap<Query, Lookup>> {
+        Box::pin(self.lookups.run(self.client(), queries.iter().filter_map(as_consul_query).collect(), name))
     }
 
     fn health(&self) -> Health {

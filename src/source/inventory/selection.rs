@@ -50,6 +50,19 @@ impl Selection {
         })
     }
 
+    /// Whether the query selects this service.
+    pub(super) fn has_service(&self, service: &str) -> bool {
+        match &self.services {
+            Services::Named(names) => names.contains(service),
+            Services::Matching(regexp) => regexp.is_match(service),
+        }
+    }
+
+    /// Whether the query has a filter that rejects this instance.
+    pub(super) fn filter_rejects(&self, instance: &Instance) -> bool {
+        self.filter.as_ref().is_some_and(|filter| !filter.matches(instance))
+    }
+
     /// Returns the matching instances. They must also be passing, unless the filter tests `Checks.Status`.
     pub fn select<'a>(&self, ServiceIndex(index): &ServiceIndex<'a>) -> Vec<&'a Instance> {
         let services: Vec<&[Instance]> = match &self.services {
@@ -58,9 +71,8 @@ impl Selection {
                 index.iter().filter(|(name, _)| regexp.is_match(name)).map(|(_, group)| *group).collect()
             }
         };
-        let filter = self.filter.as_ref();
-        let tests_status = filter.is_some_and(Filter::tests_status);
+        let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
         let candidates = services.into_iter().flatten().filter(|instance| tests_status || instance.status == PASSING);
-        candidates.filter(|instance| filter.is_none_or(|filter| filter.matches(instance))).collect()
+        candidates.filter(|instance| !self.filter_rejects(instance)).collect()
     }
 }

@@ -103,6 +103,28 @@ impl Waits {
         }
     }
 
+    /// Checks that the caller may look the name up. If these tasks know no such instance, returns any advice.
+    pub(crate) fn check_explainable(
+        &self,
+        name: &InstanceName,
+        request: &WaitPoll,
+        tasks: &[TaskWaitInfo<'_>],
+        candidates: &Candidates<'_>,
+    ) -> Result<Option<Hint>, WaitError> {
+        if name.identify(tasks, &self.departures, &request.roles)?.is_seen() {
+            return Ok(None);
+        }
+        // No name is rejected, because a source may have an instance that never passed its checks.
+        Ok(self.check_unmatched(name, request, tasks, candidates, true).unwrap_or_default())
+    }
+
+    /// Returns the matching instances that recently left the results of these queries.
+    pub(crate) fn departed(&self, name: &InstanceName, queries: &[&Query]) -> Vec<Instance> {
+        let departed =
+            self.departures.iter().filter(|(query, instance)| name.matches(instance) && queries.contains(&query));
+        departed.map(|(_, instance)| instance.clone()).collect()
+    }
+
     fn close_match(&self, text: &str, candidates: &Candidates<'_>) -> Option<String> {
         let instances = || self.current_and_departed(candidates);
         let ids: BTreeSet<&str> = instances().map(|it| it.id.as_str()).collect_set();

@@ -10,13 +10,15 @@ use quorate_proto::Epoch;
 use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
+use crate::rollout::chain::has_instances;
 use crate::rollout::device::{Device, InstanceList, RoutingFields, routing_fields};
 use crate::rollout::preview::{AppliedInstances, empty_service_warnings};
 use crate::rollout::wait::{
-    self, Candidates, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
+    self, Candidates, Goal, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
     WaitStatus,
 };
 use crate::task::StartAttempt;
+use crate::task::explain::{KnownInstances, TaskInstances};
 use crate::task::holds::Holds;
 use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, TaskState};
@@ -81,6 +83,50 @@ impl WaitHandler<'_> {
         let name = self.sources.waits.resolve(name, &self.candidates(&task_states));
         let facts: Vec<_> = task_states.iter().map(|task_state| self.facts(task_state, Some(&name))).collect();
         self.sources.waits.locate(&name, &facts, roles)
+    }
+
+    /// Returns what the selected tasks know about each instance with this name. Without patterns, selects all tasks that
+    /// have instances.
+    pub(crate) fn explain(
+        &self,
+        name: &InstanceName,
+        patterns: Vec<String>,
+        roles: ScopedRoles,
+    ) -> Result<KnownInstances, WaitError> {
+        let existing = self.task_states.iter().filter(|task_state| task_state.definition.exists());
+        let mut specs: Vec<_> = existing.map(|task_state| &*task_state.definition.spec).collect();
+        let request = WaitPoll { id: String::new(), goal: Goal::Applied, patterns, roles, was_seen: false };
+        if !request.patterns.is_empty() {
+            specs = wait::select(&request, &specs)?;
+        }
+        specs.retain(|spec| has_instances(spec) && request.roles.allows_task(Role::Read, &spec.name));
+        let task_states: Vec<_> = specs.iter().filter_map(|spec| self.task_states.get(&spec.name)).collect();
+        let waits = &self.sources.waits;
+        let candidates = self.candidates(&task_states);
+        let name = waits.resolve(name, &candidates);
+        let facts: Vec<_> = task_states.iter().map(|task_state| self.facts(task_state, Some(&name))).collect();
+        let hint = waits.check_explainable(&name, &request, &facts, &candidates)?;
+        let task_instances = |(task_state, facts): (&&TaskState, &TaskWaitInfo<'_>)| {
+            let queries: Vec<_> = facts.queries.iter().copied().filter(|query| query.lists_instances()).collect();
+            let results: Vec<_> =
+                queries.iter().filter_map(|query| self.sources.latest_result(facts.spec, query)).collect();
+            let services = results.iter().flat_map(|result| result.data.instances()).map(|instance| &instance.name);
+            let device = self.device(task_state, |instance| name.matches(instance));
+            let located = device.locate(&facts.listed, |instance| name.matches(instance)).into_iter();
+            TaskInstances {
+                task: facts.spec.name.clone(),
+                services: services.collect_set().into_iter().cloned().collect(),
+                has_all_results: results.len() == queries.len(),
+                located: located
+                    .map(|(instance, presence, is_listed)| (instance.clone(), presence, is_listed))
+                    .collect(),
+                departed: waits.departed(&name, &queries),
+                other_presence: device.presence(|_| false, &[]),
+                queries: queries.into_iter().cloned().collect(),
+            }
+        };
+        let tasks = task_states.iter().zip(&facts).map(task_instances).collect();
+        Ok(KnownInstances { name, roles: request.roles, tasks, hint })
     }
 
     /// Lists up to `limit` of a task's instances, each with whether a wait would consider it applied.
