@@ -18,6 +18,7 @@ mod config_args;
 mod confirm;
 mod drain;
 mod file_argument;
+mod instance;
 mod interrupt;
 mod inventory;
 mod keygen;
@@ -35,6 +36,7 @@ mod ready;
 #[cfg(test)]
 mod reference;
 mod reload;
+mod runs;
 mod snapshot;
 mod stale;
 pub mod start;
@@ -105,6 +107,11 @@ enum Command {
     /// Manage tasks and their runs
     #[command(subcommand, next_line_help = true)]
     Task(task::TaskCommand),
+    /// List the runs of all tasks with their changes, by time or by instance
+    Runs(runs::RunsArgs),
+    /// Show why tasks have a service instance or not
+    #[command(subcommand)]
+    Instance(instance::InstanceCommand),
     /// Show or refresh an inventory: a non-Consul source of instances, such as Nomad or NetBox
     #[command(subcommand)]
     Inventory(inventory::InventoryCommand),
@@ -173,6 +180,8 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Drain(args) => drain::run(&args),
         Command::Reload(args) => reload::run(&args),
         Command::Task(command) => task::run(command, program),
+        Command::Runs(args) => runs::run(&args),
+        Command::Instance(command) => instance::run(&command),
         Command::State(command) => state::run(command),
         Command::Snapshot(command) => snapshot::run(command),
         Command::Token(command) => token::run(command),

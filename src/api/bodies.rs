@@ -18,6 +18,7 @@ mod deployments;
 mod enums;
 mod errors;
 mod executors;
+mod explanation;
 mod health;
 mod holds;
 mod inputs;
@@ -58,6 +59,7 @@ pub use self::deployments::{
 pub use self::enums::{ActivityState, RevisionStatus, RunState, SyncState};
 pub use self::errors::{AUDIT_REJECTION, ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
+pub use self::explanation::{Explanation, InstanceMatchBody, InstanceRun, InstanceSource, SearchedSource};
 pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
@@ -71,14 +73,14 @@ pub use self::members::{ForceLeaveWanted, Left};
 pub use self::next::NextBody;
 pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
-pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
+pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText, RepeatOutput};
 pub use self::pools::StaleSourceBody;
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::rollout::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 pub use self::runs::{
     CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RunBody,
-    RunRequested, RunText, Runs, is_redacted_output,
+    RunRequested, RunText, Runs, RunsCoverage, is_redacted_output,
 };
 pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
 pub use self::summary::{StatusSummary, SummaryStatus};

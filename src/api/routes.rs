@@ -39,7 +39,7 @@ use super::handlers::{
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
     tokens, upgrade,
 };
-use super::handlers::{instances, programs, state_resources, wait};
+use super::handlers::{explain, instances, programs, run_list, state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 
@@ -118,7 +118,7 @@ routes! {
         describe("getTaskStatus", "Read a task's status").status_filter().ok::<StatusByTask>().errors(&[404, 405]);
     ANY "/v1/status/tasks/{name}" => leader fn refusal::unsupported_status, ADMIN_TASK, [slashes];
     // `quorate status` needs this on every agent, and CTS does not have it.
-    GET "/v1/cluster/tasks", GET_CLUSTER_TASKS => leader fn status::cluster_tasks, READ, [stale, never_redirected] =>
+    GET "/v1/cluster/tasks", GET_CLUSTER_TASKS => leader async status::cluster_tasks, READ, [stale, never_redirected] =>
         describe("getClusterTasks", "List tasks with their current activity")
             .text("task", "Only this task; can be repeated.")
             .ok::<ClusterTasksBody>();
@@ -299,12 +299,16 @@ routes! {
             .responds::<WaitBody>(200, "The wait is complete.")
             .responds::<WaitBody>(503, "The wait timed out. The body lists the obstacles.")
             .errors(&[400, 404]);
-    GET "/v1/instances/{instance}" => leader async wait::locate, READ, [slashes, read_timeout, never_redirected] =>
+    GET "/v1/instances/{instance}", GET_INSTANCE => leader async explain::show, READ,
+        [slashes, read_timeout, slow_with("explain"), never_redirected] =>
         describe("locateInstance", "List the tasks that have an instance (not in CTS)")
             .about("Based on the sources' latest responses. Specifying an address requires the operate role. \
-                 Returns 400 if the ID is ambiguous.")
+                 Returns 400 if the ID is ambiguous, unless explain is set.")
+            .flag("explain", "Explain each match. For tasks with the operate role, the leader reads each watched service \
+                 again, for up to 10 s. Do not poll with this parameter.").may_be_empty()
+            .text("task", "With explain: only tasks that match this name or pattern; can be repeated.")
             .ok::<InstanceBody>()
-            .errors(&[400]);
+            .errors(&[400, 404, 500]);
     // Inputs contain KV values and service metadata.
     GET "/v1/tasks/{name}/outputs", GET_OUTPUTS => leader async rollout::outputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showOutputs", "Read the outputs of a task's last successful run (not in CTS)")
@@ -356,21 +360,25 @@ routes! {
     ANY "/v1/tasks/{name}" => leader fn refusal::unsupported_task, ADMIN_TASK, [slashes];
 
     // Runs and events. The task of a run is not known yet, so the handler checks the permission again.
-    GET "/v1/runs", GET_RUNS => leader async runs::list, READ, [stale_if_found] =>
+    GET "/v1/runs", GET_RUNS => leader async run_list::list, READ, [stale_if_found] =>
         describe("getRuns", "List runs of all tasks, latest first (not in CTS)")
             .about(
-                "Returns runs in progress and the last 100 runs of each task. Run errors are only shown to \
-                 callers with the operate role for the task.")
+                "Returns runs in progress, the last 100 runs of each task, and its last 100 runs that are not \
+                 repeated failures. Filters apply before the limit. Run errors are only shown to callers with the operate role for the task.")
             .text("task", "Only runs of this task.")
             .text("request", "With task: only the runs that fulfill the request with this handle.")
             .enum_param("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],
                 "With this outcome only; can be repeated.")
             .text("trigger", "With this trigger only; can be repeated.")
+            .text("since", "Only runs that finished at or after this time, RFC 3339.")
+            .text("until", "Only runs that started at or before this time, RFC 3339.")
+            .text("instance", "Only runs that name this instance ID, and the successful retries of those that failed. \
+                 With the operate role, also ADDRESS[:PORT].")
             .flag("changes", "Only runs that changed resources, or whose plan would.")
             .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 1000, "default": 100}),
                 "The maximum number of runs to return.")
             .ok::<Runs>()
-            .errors(&[500]);
+            .errors(&[400, 500]);
     ANY "/v1/runs" => leader fn refusal::reject_on_leader, ADMIN;
     GET "/v1/runs/{run}/log", GET_RUN_LOG => leader async runs::log, OPERATE,
         [slashes, stale_if_found, stream(StreamKind::Log)] =>

@@ -53,6 +53,7 @@ const FILES: &[File] = &[
     file!("pause.js", SCRIPT),
     file!("resources.js", SCRIPT),
     file!("runs.js", SCRIPT),
+    file!("search.js", SCRIPT),
     file!("dom.js", SCRIPT),
     file!("listing.js", SCRIPT),
     file!("live.js", SCRIPT),
@@ -141,7 +142,7 @@ mod tests {
     #[test]
     fn the_ui_is_small_and_self_contained() {
         let bytes: usize = FILES.iter().map(|file| file.text.len()).sum();
-        assert!(bytes < 180_000, "{bytes} bytes");
+        assert!(bytes < 185_000, "{bytes} bytes");
         for File { name, text, .. } in FILES {
             // The SVG namespace is an identifier, and is never fetched.
             let text = text.replace("http://www.w3.org/2000/svg", "");

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 /// Commands that have subcommands.
-const GROUPS: [&str; 7] = ["config", "inventory", "keyring", "snapshot", "state", "task", "token"];
+const GROUPS: [&str; 8] = ["config", "instance", "inventory", "keyring", "snapshot", "state", "task", "token"];
 
 /// Converts `args`, which starts with the binary name, to the form that clap expects.
 pub(super) fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {

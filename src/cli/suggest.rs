@@ -26,6 +26,11 @@ pub(super) fn commands(cli: &Command, words: &[String]) -> Vec<String> {
     let unknown_word = if group.is_some() { second } else { first };
     // Each candidate has a rank: a match of both words beats a match of one, then the closer spelling wins.
     let mut candidates = Vec::new();
+    // A command's name is no typo: `task runs` must not lead to `task run`, which overrides guards.
+    let verb_distance = |typed: &str, verb: &str| {
+        let is_other_command = typed != verb && cli.find_subcommand(typed).is_some();
+        if is_other_command && !SYNONYMS.contains(&(typed, verb)) { None } else { distance(typed, verb) }
+    };
     for command in cli.get_subcommands() {
         let name = command.get_name();
         // After a valid group, only an exact match points to a top-level command.
@@ -33,11 +38,11 @@ pub(super) fn commands(cli: &Command, words: &[String]) -> Vec<String> {
         candidates.extend(edits.map(|edits| ((1, edits), name.to_owned())));
         for verb in command.get_subcommands().map(Command::get_name) {
             let rank_pair =
-                |typed_group, typed_verb| Some((0, distance(typed_group, name)? + distance(typed_verb, verb)?));
+                |typed_group, typed_verb| Some((0, distance(typed_group, name)? + verb_distance(typed_verb, verb)?));
             let hyphenated =
                 || first.split_once('-').and_then(|(typed_group, typed_verb)| rank_pair(typed_group, typed_verb));
             // Within a valid group, another group's verb would act on a different kind of object.
-            let verb_only = || distance(first, verb).filter(|_| group.is_none()).map(|edits| (1, edits));
+            let verb_only = || verb_distance(first, verb).filter(|_| group.is_none()).map(|edits| (1, edits));
             let rank =
                 rank_pair(first, second).or_else(|| rank_pair(second, first)).or_else(hyphenated).or_else(verb_only);
             candidates.extend(rank.map(|rank| (rank, format!("{name} {verb}"))));

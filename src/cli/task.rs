@@ -245,6 +245,7 @@ fn render_task(
     let row = Digest::with_all_obstacles(task, now);
     let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
     text.push_str(&render_fields(task, now, view));
+    text.push_str(&render_repeat_output(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
     text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
     text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, &task.name, now, view)));
@@ -453,6 +454,14 @@ fn executor_line(task: &ClusterTaskBody) -> String {
 /// Formats the pending plan's summary, decision and ID.
 fn plan_line(plan: &PlanBody) -> String {
     format!("{} {}, {}", plan.summary.text, approve::decision_text(plan), plan.id)
+}
+
+/// Renders when a repeat last printed anything, and the command that shows its output.
+fn render_repeat_output(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View) -> String {
+    let Some(output) = task.drift.as_ref().and_then(|drift| drift.last_output.as_ref()) else { return String::new() };
+    let text = format!("a repeat last printed output at {}. To see it, run:", time::display(&output.end_time, now));
+    let command = clean(&format!("quorate task logs -run {} {}", output.run, task.name));
+    view.field("Output", INDENT, Style::Plain, &text) + &view.labeled("", INDENT, Style::Plain, &[command])
 }
 
 /// Whether there is drift, and when the last check was.

@@ -24,6 +24,11 @@ pub(super) fn format_time(at: DateTime<FixedOffset>, now: DateTime<FixedOffset>)
     at.format(format).to_string()
 }
 
+/// Formats an RFC 3339 timestamp with [`format_time`]. Other text stays as it is.
+pub(super) fn display(timestamp: &str, now: DateTime<FixedOffset>) -> String {
+    parse(timestamp, &now).map_or_else(|| timestamp.to_owned(), |at| format_time(at, now))
+}
+
 /// Formats a duration with its two largest units, such as `3m12s` or `2d4h`. Negative values from clock skew become 0.
 pub(super) fn format_duration(delta: TimeDelta) -> String {
     let seconds = delta.num_seconds().max(0);

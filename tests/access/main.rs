@@ -6,6 +6,7 @@
 mod chains;
 mod cluster;
 mod events;
+mod explain;
 mod logs;
 mod shortfalls;
 mod single;

@@ -16,6 +16,7 @@ mod overview;
 mod pages;
 mod prefix;
 mod rollout;
+mod search;
 mod site;
 mod status;
 mod tabs;

@@ -20,6 +20,8 @@ from stored import MODULE_PATH, module_task, write_module
 NEW_IN_CLUSTER = 'at_rest {}\nexecutors = "members"'
 #: The cluster forgets deleted keys when it has so many.
 FORGETS_AT = 4_096
+#: The cluster version from which a history can have more than 100 events.
+EXTENSIBLE_RECORDS = 7
 
 
 def require(holds: object, what: str) -> None:
@@ -207,6 +209,32 @@ class Trial:
         require(leader.command(*submit).returncode == 0, "it is accepted")
         until("a repeat", lambda: task(leader, "repeats").get("drift"))
 
+    def long_history(self) -> None:
+        """The release opens a history of 200 events, and the new commands say that it cannot search or explain."""
+        down = self.site.dir / "down"
+        self.files = command_task("device", f"test ! -e {down}")
+        leader = self.mix()
+        old = self.site.agents[0]
+        for number in range(210):
+            if number == 100:
+                down.touch()
+            last = leader.run_task("device")["id"]
+        if self.old_version >= EXTENSIBLE_RECORDS:
+            until("200 stored runs", lambda: len(leader.get("/v1/runs?limit=1000")["runs"]) == 200)
+        self.lead(old)
+        until("the release to show the last run", lambda: last in [it["id"] for it in old.events("device")])
+        if old.request("GET", "/v1/runs").ok and "coverage" not in old.get("/v1/runs"):
+            done = leader.command("runs", "-since", "1h")
+            require(done.returncode != 0 and "too old" in done.stderr, f"the ignored filter is reported: {done}")
+            require(last[:8] in leader.command("runs").stdout, "the runs are listed without a filter")
+            if old.request("GET", "/v1/instances/web-1").ok:
+                done = leader.command("instance", "show", "web-1")
+                require(done.returncode == 0 and "too old" in done.stderr, f"it cannot explain: {done}")
+        down.unlink()
+        event = old.run_task("device")
+        require(event["success"], "the release adds to the history")
+        require(event["id"] in [it["id"] for it in self.lead(leader).events("device")], "the history is read back")
+
     def way_back(self) -> None:
         """The steps of docs/upgrading.md, after more deletions than would change the format of the store."""
         self.files = command_task("kept")
@@ -229,7 +257,7 @@ class Trial:
 
 
 def main(old: Path, new: Path, names: list[str]) -> None:
-    for check in (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.way_back):
+    for check in (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.long_history, Trial.way_back):
         if not names or check.__name__ in names:
             with Site(3) as site:
                 check(Trial(site, old, new))

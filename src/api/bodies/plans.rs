@@ -4,6 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use super::ResourceChangeBody;
 
+/// A successful repeat whose log is retained. It is not in the list of runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RepeatOutput {
+    /// The run ID.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
+    pub run: String,
+    /// When the repeat finished, RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub end_time: String,
+}
+
 /// The result of a drift check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Drift"))]
@@ -14,6 +26,9 @@ pub struct DriftBody {
     /// Whether the task is a command. It checks nothing, and `checked` is the time of its last successful repeat.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
+    /// The latest repeat whose command printed anything. Only in responses for named tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_output: Option<RepeatOutput>,
     /// The detected drift. Null if there is none.
     pub found: Option<DriftSeen>,
     /// Why the check failed. If set, `found` is from the previous check.

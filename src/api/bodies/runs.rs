@@ -1,5 +1,7 @@
 //! Bodies for runs and their logs.
 
+use std::collections::BTreeMap;
+
 use quorate_core::task::report::RunResult;
 use quorate_core::task::{ChangeAction, ChangedKind};
 use serde::{Deserialize, Serialize};
@@ -26,8 +28,27 @@ pub struct Runs {
     pub stale_since: Option<String>,
     /// The runs, latest first.
     pub runs: Vec<RunBody>,
+    /// What the list may be missing. Absent if the agent is too old for `since`, `until` and `instance`, and ignored them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<RunsCoverage>,
     /// The request ID.
     pub request_id: String,
+}
+
+/// What a list of runs may be missing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RunsCoverage {
+    /// The number of tasks whose runs were searched.
+    pub tasks: usize,
+    /// The number of matching runs that the limit cut off.
+    pub more_runs: usize,
+    /// With `since`, `until` or `instance`: the start of each task's history, RFC 3339, unless it reaches back to `since`.
+    pub history_starts: BTreeMap<String, String>,
+    /// The tasks whose history may have dropped repeated failures in the period.
+    pub dropped_failures: Vec<String>,
+    /// For each task, the number of runs in the period that do not name all of their changes. `instance` can miss those.
+    pub unnamed_changes: BTreeMap<String, usize>,
 }
 
 /// `GET /v1/runs/{run}`

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NextBody, ObstacleBody};
+use super::{Explanation, InstanceRun, NextBody, ObstacleBody};
 
 /// `GET /v1/wait`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,10 +54,13 @@ pub struct InstanceBody {
     pub seen: bool,
     /// The tasks that have it or may watch its service.
     pub tasks: Vec<InstanceTask>,
+    /// With `explain`: each matching instance. `tasks` is then empty unless there is exactly one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<Explanation>,
 }
 
 /// Whether one task has an instance.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceTask {
     /// The task name.
@@ -69,4 +72,16 @@ pub struct InstanceTask {
     pub listed: bool,
     /// The task's obstacles, unless it matches its source.
     pub obstacles: Vec<ObstacleBody>,
+    /// With `explain`: the task's next step, unless it matches its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextBody>,
+    /// With `explain` and the operate role: why the last run failed, unless the task matches its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_summary: Option<String>,
+    /// With `explain` and the operate role: why the task does not select the instance, apart from its health.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excluded: Option<String>,
+    /// With `explain`: the latest runs that added and removed the instance, as far as runs name it. Latest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<InstanceRun>,
 }

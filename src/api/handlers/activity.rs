@@ -26,6 +26,7 @@ fn drift_body(drift: &DriftState, repeated: bool) -> DriftBody {
     DriftBody {
         checked: rfc3339_nanos(drift.checked_at),
         repeated,
+        last_output: None,
         found: detected.map(|detected| DriftSeen {
             since: rfc3339_nanos(detected.since),
             run: detected.run.to_string(),

@@ -1,147 +1,50 @@
-//! Runs and their logs: `/v1/runs`, `/v1/runs/{run}`, and single chunks of `/v1/runs/{run}/log`; `server::follow`
-//! combines the chunks into streams.
+//! Runs and their logs: `/v1/runs/{run}`, and single chunks of `/v1/runs/{run}/log`; `server::follow` combines the
+//! chunks into streams.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
-use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::access::{Role, ScopedRoles};
-use quorate_core::resource_changes::{ChangeSummary, ResourceChanges};
 use quorate_core::task::report::{ActiveRun, RunEvent, RunResult};
-use quorate_core::task::{ChangedItem, InputChange, InputChanges, RunId, TaskName};
+use quorate_core::task::{ChangedItem, InputChange, InputChanges, RunId, TaskName, Trigger};
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_report::error_summary;
-use quorate_run::logs::{LogError, LogReader, LogState};
+use quorate_run::logs::{LogError, LogState};
 
 use super::access;
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::query::{form_pairs, parse_number};
 use super::time::{rfc3339, rfc3339_nanos};
 use crate::bodies::{
-    CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RunBody, RunState, RunText, Runs,
+    CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RepeatOutput, RunBody, RunState,
+    RunText,
 };
 
-/// Maximum and default number of runs in a response.
-const LIMIT_MAX: usize = 1000;
-const LIMIT_DEFAULT: usize = 100;
 /// Approximate maximum of log bytes in one response.
 const LOG_BYTES_MAX: usize = 256 * 1024;
 
-/// The values of the parameter `outcome`.
-const OUTCOMES: [&str; 7] = ["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"];
-
-/// Selects runs before the limit applies. An empty list selects all.
-#[derive(Debug, Default)]
-struct Filter {
-    outcomes: Vec<String>,
-    triggers: Vec<String>,
-    with_changes: bool,
+/// Reads the events of one task or of all tasks, latest first. Omits the tasks that the caller may not see.
+pub(super) async fn finished_runs(
+    context: &LeaderContext<'_>,
+    task: Option<&str>,
+) -> Result<BTreeMap<TaskName, VecDeque<RunEvent>>, UnreadableValue> {
+    let Some(reader) = &context.handle.logs else { return Ok(BTreeMap::new()) };
+    let mut events = reader.finished_runs(task).await?;
+    events.retain(|task, _| context.tasks.tasks.contains(task));
+    Ok(events)
 }
 
-impl Filter {
-    fn matches(&self, outcome: &str, trigger: &str, resources: Option<&ResourceChanges>) -> bool {
-        let allows = |list: &[String], value: &str| list.is_empty() || list.iter().any(|it| it == value);
-        let has_changes = resources.is_some_and(|it| it.summary != ChangeSummary::default());
-        allows(&self.outcomes, outcome) && allows(&self.triggers, trigger) && (has_changes || !self.with_changes)
-    }
-}
-
-pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let (mut task_filter, mut limit, mut filter) = (None, LIMIT_DEFAULT, Filter::default());
-    for (key, value) in form_pairs(call.query) {
-        match key.as_str() {
-            "task" => task_filter = Some(value),
-            "trigger" => filter.triggers.push(value),
-            "outcome" if OUTCOMES.contains(&value.as_str()) => filter.outcomes.push(value),
-            "outcome" => {
-                let text = format!("outcome must be one of {}, not {value:?}", OUTCOMES.join(", "));
-                return Err(ApiError::invalid(text));
-            }
-            "changes" => {
-                let Ok(flag) = value.parse() else {
-                    let text = format!("changes must be true or false, not {value:?}");
-                    return Err(ApiError::invalid(text));
-                };
-                filter.with_changes = flag;
-            }
-            "limit" => limit = LIMIT_MAX.min(parse_number("limit", &value)?),
-            _ => {}
-        }
-    }
-    let request = call.query_param("request").map(|text| text.parse::<u64>().ok().filter(|_| task_filter.is_some()));
-    let invalid_request = || {
-        ApiError::invalid(
-            "the request parameter requires the task parameter, and must be the handle returned when the run was \
-             requested",
-        )
-    };
-    let request = request.map(|handle| handle.ok_or_else(invalid_request)).transpose()?;
-    let is_visible = |task: &str| context.tasks.tasks.contains(task);
-    let mut runs: Vec<RunBody> = Vec::new();
-    for report in
-        context.tasks.tasks.iter().filter(|report| task_filter.as_ref().is_none_or(|task| report.name == *task))
-    {
-        let run = report.run.as_ref().filter(|run| filter.matches("running", run.trigger.as_str(), None));
-        runs.extend(run.map(|run| active_run_body(&report.name, run, context)));
-    }
-    let reader = context.handle.logs.as_deref();
-    let finished_runs: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
-        Some(reader) => reader.finished_runs(task_filter.as_deref()).await?,
-        None => BTreeMap::new(),
-    };
-    let mut finished_runs: Vec<(&str, &RunEvent)> = finished_runs
-        .iter()
-        .filter(|(task, _)| is_visible(task))
-        .flat_map(|(task, events)| events.iter().map(|it| (&**task, it)))
-        .collect();
-    // The end of a run is stored shortly before the snapshot shows it.
-    let active_ids: BTreeSet<RunId> =
-        context.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect_set();
-    finished_runs.retain(|(_, event)| !active_ids.contains(&event.id));
-    finished_runs.retain(|(_, event)| filter.matches(event.outcome(), &event.trigger, event.resources.as_deref()));
-    finished_runs.stable_sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
-    if request.is_none() {
-        finished_runs.truncate(limit);
-    }
-    runs.extend(finished_runs.into_iter().map(|(task, event)| finished_run_body(task, event, context.roles)));
-    if let Some(handle) = request {
-        retain_for_request(handle, &mut runs);
-    }
-    runs.truncate(limit);
-    if let Some(reader) = reader {
-        add_logs(reader, &mut runs).await?;
-    }
-    let body = Runs {
-        answered_by: context.cluster.view.observer.to_string(),
-        stale_since: context.stale_since.map(rfc3339),
-        runs,
-        request_id: call.id(),
-    };
-    Ok(json(StatusCode::OK, &body))
+/// Returns a task's latest repeat that printed anything, if its log can be read.
+pub(super) async fn repeat_output(context: &LeaderContext<'_>, task: &str) -> Option<RepeatOutput> {
+    let log = context.handle.logs.as_ref()?.repeat_log(task).await.ok()??;
+    Some(RepeatOutput { run: log.run.to_string(), end_time: rfc3339(log.finished_at) })
 }
 
 impl From<UnreadableValue> for ApiError {
     fn from(error: UnreadableValue) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, error)
     }
-}
-
-async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), UnreadableValue> {
-    let mut ids_by_task: BTreeMap<TaskName, Vec<RunId>> = BTreeMap::new();
-    for run in &*runs {
-        ids_by_task.entry(run.task.as_str().into()).or_default().extend(run.id.parse::<RunId>());
-    }
-    let mut logs = BTreeMap::new();
-    for (task, ids) in &ids_by_task {
-        logs.extend(reader.log_states(task, ids).await?.into_iter().map(|(run, log)| (run.to_string(), log)));
-    }
-    for run in runs {
-        run.log = logs.get(&run.id).map(log_body);
-    }
-    Ok(())
 }
 
 /// The task and the data of an active run, if the caller may see it.
@@ -162,12 +65,17 @@ async fn find(context: &LeaderContext<'_>, id: RunId) -> Result<Option<RunBody>,
     }
     let is_visible = |task: &str| context.tasks.tasks.contains(task);
     let Some(stored_run) = stored_run.filter(|run| is_visible(&run.task)) else { return Ok(None) };
-    let body = match &stored_run.event {
-        Some(event) => finished_run_body(&stored_run.task, event, context.roles),
-        // The run is a drift check, or its result is being stored.
-        None => RunBody { state: RunState::Ended.into(), ..RunBody::new(&id.to_string(), &stored_run.task) },
-    };
-    Ok(Some(RunBody { log, ..body }))
+    if let Some(event) = &stored_run.event {
+        return Ok(Some(RunBody { log, ..finished_run_body(&stored_run.task, event, context.roles) }));
+    }
+    // The run is a drift check or a repeat, or its result is being stored.
+    let mut body = RunBody { state: RunState::Ended.into(), log, ..RunBody::new(&id.to_string(), &stored_run.task) };
+    if let Some(repeat) = repeat_output(context, &stored_run.task).await.filter(|repeat| repeat.run == body.id) {
+        body.outcome = Some(RunResult::Success.into());
+        body.trigger = Some(Trigger::Drift.as_str().to_owned());
+        body.end_time = Some(repeat.end_time);
+    }
+    Ok(Some(body))
 }
 
 impl From<LogError> for ApiError {
@@ -227,7 +135,7 @@ pub(crate) async fn log(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResu
     Ok(json(StatusCode::OK, &body))
 }
 
-fn log_body(log: &LogState) -> LogBody {
+pub(super) fn log_body(log: &LogState) -> LogBody {
     LogBody { bytes: log.bytes, left_out: log.truncated_bytes, open: log.open }
 }
 
@@ -267,15 +175,6 @@ fn base_run_body(
         changed: changes.map(changed_inputs_body),
         ..RunBody::new(&id.to_string(), task)
     }
-}
-
-/// Retains the runs of a task that fulfilled a request. A run also fulfills all earlier requests, and a new leader only
-/// knows the last one.
-fn retain_for_request(handle: u64, runs: &mut Vec<RunBody>) {
-    let fulfills_request = |run: &RunBody| run.requests.iter().any(|it| it.parse::<u64>().is_ok_and(|it| it >= handle));
-    runs.retain(fulfills_request);
-    let last = runs.iter().rposition(|run| !run.has_outcome(RunResult::Interrupted));
-    runs.drain(..last.unwrap_or_default());
 }
 
 fn changed_inputs_body(changes: &InputChanges) -> ChangedInputsBody {

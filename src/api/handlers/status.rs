@@ -19,7 +19,7 @@ use crate::bodies::{
 };
 
 /// `GET /v1/cluster/tasks`.
-pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let LeaderContext { cluster, tasks, stale_since, .. } = *context;
     let pairs = form_pairs(call.query);
     let requested_names: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
@@ -41,10 +41,18 @@ pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
         }
         body
     });
+    let mut task_bodies: Vec<_> = task_bodies.collect();
+    if !requested_names.is_empty() {
+        for body in &mut task_bodies {
+            if let Some(drift) = body.drift.as_mut().filter(|drift| drift.repeated) {
+                drift.last_output = super::runs::repeat_output(context, &body.name).await;
+            }
+        }
+    }
     let body = ClusterTasksBody {
         answered_by: cluster.view.observer.to_string(),
         stale_since: stale_since.map(rfc3339),
-        tasks: task_bodies.collect(),
+        tasks: task_bodies,
         differences: tasks
             .differences
             .iter()
@@ -63,7 +71,7 @@ pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
         trials: tasks.unlisted_runs.iter().map(ToString::to_string).collect(),
         request_id: call.id(),
     };
-    json(StatusCode::OK, &body)
+    Ok(json(StatusCode::OK, &body))
 }
 
 fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {

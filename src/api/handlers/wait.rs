@@ -13,7 +13,6 @@ use super::access;
 use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::path::percent_decode;
 use super::query::form_pairs;
 use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
 
@@ -55,23 +54,33 @@ pub(crate) fn response(body: &WaitBody) -> quorate_agent::handle::ApiResponse {
     json(if body.done { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body)
 }
 
-/// Reports which tasks have an instance.
-pub(crate) async fn locate(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let name = InstanceName::parse(&percent_decode(call.path_param).unwrap_or_default()).map_err(ApiError::invalid)?;
+/// Reports which tasks have an instance, from the leader's memory.
+pub(super) async fn locate(context: &LeaderContext<'_>, call: &Call<'_>, name: InstanceName) -> ApiResult {
     let response: Result<Vec<InstanceLocation>, WaitError> =
         context.handle.request(Request::Locate(name, context.roles.clone())).await?;
     let locations = response.map_err(|error| wait_error(context, call, &error))?;
-    let task = |InstanceLocation { task, presence, is_listed }| {
-        let (presence_label, matches_source) = match presence {
-            Presence::Present => ("yes", is_listed),
-            Presence::Absent => ("no", !is_listed),
-            Presence::Unknown => ("maybe", false),
-        };
-        let obstacles = if matches_source { Vec::new() } else { obstacles(&task, context.tasks) };
-        InstanceTask { name: task.to_string(), has: presence_label.to_owned(), listed: is_listed, obstacles }
+    let task = |location: &InstanceLocation| {
+        let expected = if location.is_listed { Presence::Present } else { Presence::Absent };
+        let obstacles =
+            if location.presence == expected { Vec::new() } else { obstacles(&location.task, context.tasks) };
+        InstanceTask { obstacles, ..location_body(location) }
     };
-    let tasks: Vec<_> = locations.into_iter().map(task).collect();
-    Ok(json(StatusCode::OK, &InstanceBody { request_id: call.id(), seen: !tasks.is_empty(), tasks }))
+    let tasks: Vec<_> = locations.iter().map(task).collect();
+    Ok(json(StatusCode::OK, &InstanceBody { request_id: call.id(), seen: !tasks.is_empty(), tasks, explanation: None }))
+}
+
+pub(super) fn location_body(location: &InstanceLocation) -> InstanceTask {
+    let has = match location.presence {
+        Presence::Present => "yes",
+        Presence::Absent => "no",
+        Presence::Unknown => "maybe",
+    };
+    InstanceTask {
+        name: location.task.to_string(),
+        has: has.to_owned(),
+        listed: location.is_listed,
+        ..InstanceTask::default()
+    }
 }
 
 /// Parses the query. Unknown parameters are rejected, because a typo could report success for a different wait.
@@ -108,7 +117,7 @@ fn parse_poll(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<WaitPol
     Ok(poll)
 }
 
-fn advice(hint: &Hint) -> String {
+pub(super) fn advice(hint: &Hint) -> String {
     match hint {
         Hint::CloseMatch(name) => format!("Did you mean '{name}'?"),
         Hint::LikelyInvalid(problem) => format!("No known instance has this ID, and {problem}."),
@@ -151,7 +160,7 @@ fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
     report.iter().flat_map(|report| &report.obstacles).map(obstacle_body).collect()
 }
 
-fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
+pub(super) fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
     match error {
         WaitError::NoMatch(_) | WaitError::NoTask | WaitError::NoInstances => ApiError::not_found(error),
         WaitError::Ambiguous(..) | WaitError::NotAnInstance(..) => ApiError::invalid(error),

@@ -1,5 +1,7 @@
 //! Resolves a request to its route and path parameter.
 
+use std::time::Duration;
+
 use quorate_agent::handle::{ApiRequest, RunMode};
 use quorate_core::access::{RequiredPermission, Role, Scope};
 
@@ -9,6 +11,7 @@ use crate::handlers::call::Call;
 use crate::handlers::path::percent_decode;
 use crate::handlers::query::values;
 use crate::handlers::{patch, refusal};
+use crate::limits;
 
 /// The fallback route for requests that match no row.
 const FALLBACK_ROUTE: Route = Route::new("", "other", handler!(agent fn refusal::reject_on_agent), BY_METHOD);
@@ -68,6 +71,12 @@ impl Operation {
         let ApiRequest { method, body, request_id, caller, .. } = request;
         let (path_param, error_format, is_known_path) = (&self.path_param, self.route.error_format, self.is_known_path);
         Call { method, path, path_param, query, body, request_id, caller, error_format, is_known_path }
+    }
+
+    /// How long a follower waits for the leader's response, if there is a limit.
+    pub(crate) fn timeout(&self, request: &ApiRequest) -> Option<Duration> {
+        let is_slow = self.route.slow_flag.is_some_and(|flag| self.call(request).flag(flag) == Ok(true));
+        if is_slow { Some(limits::COMMAND_TIMEOUT) } else { self.route.timeout }
     }
 
     /// Whether the request only creates a plan, so that it can be canceled if the caller disconnects.

@@ -34,7 +34,9 @@ pub(crate) struct Route {
     /// Whether the content type must be JSON.
     pub(crate) json_only: bool,
     /// How long a follower waits for the leader. `None` means no timeout, because a write may run Terraform.
-    pub(crate) timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
+    /// A query flag that makes the leader query other systems, so that a follower must wait longer.
+    pub(super) slow_flag: Option<&'static str>,
     pub(crate) no_leader_policy: NoLeaderPolicy,
     /// Whether followers forward the request even with `follower_requests = "redirect"`.
     pub(crate) never_redirected: bool,
@@ -176,6 +178,7 @@ impl Route {
             body_limits: limits::BODY,
             json_only: false,
             timeout: None,
+            slow_flag: None,
             no_leader_policy: NoLeaderPolicy::Fail,
             never_redirected: false,
             stream: None,
@@ -210,6 +213,10 @@ impl Route {
 
     pub(super) const fn json_only(self) -> Self {
         Self { json_only: true, ..self }
+    }
+
+    pub(super) const fn slow_with(self, flag: &'static str) -> Self {
+        Self { slow_flag: Some(flag), ..self }
     }
 
     pub(super) const fn read_timeout(self) -> Self {

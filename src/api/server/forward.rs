@@ -78,7 +78,7 @@ async fn send_request(handle: &Handle, operation: &Operation, request: &ApiReque
         handle.to_leader.send(forward).await.map_err(|_| AgentRequestError::Stopping)?;
         response.await.map_err(|_| AgentRequestError::NoResponse)
     };
-    match operation.route.timeout {
+    match operation.timeout(request) {
         Some(timeout) => tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(AgentRequestError::NoResponse)),
         None => round_trip.await,
     }

@@ -1,36 +1,21 @@
 // The network page: the dependency graph and the instance search.
 
-import { badge, h, hint, pageUrl, placeholder, table, linkTo, commandLine, errorText } from "./dom.js";
-import { encode, tryGet } from "./api.js";
+import { h, hint, pageUrl, placeholder } from "./dom.js";
+import { encode } from "./api.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { graph } from "./graph.js";
 import { Listing } from "./listing.js";
-import { suggestedRollback } from "./rollback.js";
-import { obstacleText } from "./status.js";
+import { instanceSearch } from "./search.js";
 import { definitionCache } from "./tasks.js";
 import { describe, topology } from "./topology.js";
-
-/** Renders an instance's state in a task. `has` is whether the task applied it, and `listed` is whether the source still lists it. */
-function presence({ has, listed }) {
-  if (has === "maybe") return badge("unconfirmed", "waiting");
-  if (has === "yes") return listed ? badge("applied", "success") : badge("pending removal", "waiting");
-  return listed ? badge("pending add", "waiting") : badge("not present");
-}
-
-function instanceView({ instance, body, error }) {
-  if (error) return errorText(error.message);
-  const { tasks, seen } = body;
-  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), commandLine(obstacle.command));
-  const rows = tasks.filter(({ has }) => seen || has !== "no").map((task) => ({ key: task.name, cells: [linkTo(task.name, "tasks", task.name), presence(task), [task.obstacles.map(wait), suggestedRollback(task.name, task.obstacles)]] }));
-  return [h("h2", {}, `Instance ${instance}`), table(`Tasks that watch ${instance}`, ["Task", "Instance", "Details"], rows, "Instance not found in any task or source that you can view.")];
-}
 
 const namesOf = (task) => [task.name, ...task.targets, ...task.inputs.map(({ label }) => label)];
 
 export function networkPage(params, context) {
   const listing = new Listing("network", params, render);
   const loadDefinitions = definitionCache(context);
-  let [tasks, sources, problems, where, opened] = [[], [], [], null, null];
+  const search = instanceSearch(render);
+  let [tasks, sources, problems, opened] = [[], [], [], null];
 
   /** Returns the tasks that match the search, with their direct dependencies and dependents. Exact matches take precedence. */
   function matchingTasks() {
@@ -51,6 +36,7 @@ export function networkPage(params, context) {
   function findInstance(event) {
     event.preventDefault();
     listing.setParam("instance", event.target.elements.instance.value.trim());
+    search.reset();
     context.refresh();
   }
 
@@ -64,19 +50,17 @@ export function networkPage(params, context) {
       h("div", { class: "forms", key: "forms" }, listing.form("task, service, target, status"),
         h("form", { class: "filter", onsubmit: findInstance }, h("label", { for: "instance" }, "Instance"),
           h("input", { id: "instance", type: "search", placeholder: "web-7 or 10.0.0.7:80", value: listing.param("instance") }), h("button", {}, "Find"))),
-      where && instanceView(where),
+      search.view(),
       nodes.length ? graph(nodes) : placeholder("No tasks to show."),
       hint("Arrows show how changes propagate. A target shows the worst status of its tasks.", groups.length ? " Select a group to expand it." : null),
       group && [h("h2", {}, `${group.label}, ${group.state}`), h("p", { class: "buttons members" }, [...group.names].map((name) => h("a", { href: `#/network?q=${encode(name)}` }, name)))]);
   }
 
-  const locate = async (instance, signal) => instance && { ...await tryGet(`v1/instances/${encode(instance)}`, signal), instance };
-
   return {
     interval: 3000,
     async refresh(signal) {
       let response;
-      [response, problems, where] = await Promise.all([context.get("v1/cluster/tasks", signal), fetchProblems("", signal), locate(listing.param("instance"), signal)]);
+      [response, problems] = await Promise.all([context.get("v1/cluster/tasks", signal), fetchProblems("", signal), search.load(listing.param("instance"), signal)]);
       const byName = await loadDefinitions(response.tasks, signal);
       const worst = worstOf("task", problems);
       tasks = response.tasks.map((task) => describe(task, byName.get(task.name), worst.get(task.name)));

@@ -18,13 +18,20 @@ import { timeline } from "./timeline.js";
 
 const LAST_RUNS = 5;
 
+/** Renders how many instances a run added, changed and removed. A command has no resource changes to show. */
+function instanceCounts(changed) {
+  const total = (key) => changed?.inputs.reduce((sum, input) => sum + (input.kind === "service" ? input[key] : 0), 0);
+  const summary = { add: total("added"), change: total("changed"), destroy: total("removed") };
+  return summary.add + summary.change + summary.destroy > 0 ? [summaryView(summary), subline(changed.more ? "instances, at least" : "instances")] : "";
+}
+
 /** Returns a run's table cells, in the order of `RUN_HEADS`. */
 export function runCells(run) {
   const outcome = run.outcome || run.state;
   const took = run.state === "running" ? [relativeTime(run.start_time, "for"), " so far"] : formatDuration(run.took_ms);
   return [
     [runLink(run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
-    badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
+    badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes) || instanceCounts(run.changed), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
     h("span", { class: "nowrap" }, took), [triggerText(run.trigger) || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
     run.epoch, run.error ? h("span", { class: "clamp", title: errorSummary(run) }, withCallers(errorSummary(run))) : "",
   ];
@@ -45,10 +52,11 @@ function otherObstacles({ name, sync, next, obstacles = [] }, problems) {
 /** Renders the result of the latest drift check. */
 function drift(task) {
   if (!task.drift) return null;
-  const { found, checked, error, repeated } = task.drift;
+  const { found, checked, error, repeated, last_output: output } = task.drift;
   return [
     h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge("none", "success")),
     hint(repeated ? "Repeated " : "Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
+    output ? hint("A repeat last printed output ", formatTime(output.end_time), ": ", runLink(output.run)) : null,
     error ? errorText(`The last check failed: ${errorSummary(task.drift)}`) : null,
     found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];

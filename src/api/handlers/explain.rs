@@ -1,0 +1,120 @@
+//! `GET /v1/instances/{instance}`, which explains why tasks have the instance or not if `explain` is set.
+
+use std::collections::BTreeMap;
+
+use actix_web::http::StatusCode;
+use quorate_agent::handle::Request;
+use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_core::access::{Role, check_pattern};
+use quorate_core::definition::{Query, Site};
+use quorate_core::rollout::wait::{InstanceName, WaitError};
+use quorate_core::task::explain::{InstanceMatch, KnownInstances, Lookup, SourceStatus, TaskMatch};
+use quorate_core::task::run_search::TaskRuns;
+use quorate_report::error_summary;
+
+use super::activity::{next_body, obstacle_body};
+use super::call::{Call, LeaderContext};
+use super::error::{ApiError, ApiResult, json};
+use super::path::percent_decode;
+use super::query::values;
+use super::time::rfc3339_nanos;
+use super::{runs, wait};
+use crate::bodies::{
+    Explanation, InstanceBody, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource,
+};
+
+/// The maximum number of matches in a response, so that a follower can forward it.
+const MATCHES_MAX: usize = 200;
+
+pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let name = InstanceName::parse(&percent_decode(call.path_param).unwrap_or_default()).map_err(ApiError::invalid)?;
+    if !call.flag("explain")? {
+        return wait::locate(context, call, name).await;
+    }
+    let patterns: Vec<String> = values(call.query, "task").collect();
+    for pattern in &patterns {
+        check_pattern(pattern).map_err(ApiError::invalid)?;
+    }
+    let known: Result<Box<KnownInstances>, WaitError> =
+        context.handle.request(Request::Explain { name, patterns, roles: context.roles.clone() }).await?;
+    let known = known.map_err(|error| wait::wait_error(context, call, &error))?;
+    let events = runs::finished_runs(context, None).await?;
+    let lookups = context.handle.sources.look_up(known.queries(), &known.name).await;
+    let runs = events.iter().map(|(task, events)| (task, TaskRuns::new(events))).collect_map();
+    let matches = known.explain(&lookups, &runs);
+    let unsearched_tasks = known.tasks.iter().filter(|task| !known.may_look_up(task));
+    let explanation = Explanation {
+        matches: matches.iter().take(MATCHES_MAX).map(|found| match_body(context, found)).collect(),
+        more_matches: matches.len().saturating_sub(MATCHES_MAX),
+        sources: source_bodies(&lookups),
+        unsearched_tasks: unsearched_tasks.map(|task| task.task.to_string()).collect(),
+        // An incomplete search is a likelier cause than a typo.
+        hint: if matches.is_empty() && lookups.values().all(Lookup::is_complete) {
+            known.hint.as_ref().map(wait::advice)
+        } else {
+            None
+        },
+    };
+    let tasks = if let [only] = explanation.matches.as_slice() { only.tasks.clone() } else { Vec::new() };
+    let body = InstanceBody { request_id: call.id(), seen: !matches.is_empty(), tasks, explanation: Some(explanation) };
+    Ok(json(StatusCode::OK, &body))
+}
+
+fn match_body(context: &LeaderContext<'_>, found: &InstanceMatch<'_>) -> InstanceMatchBody {
+    let instance = found.instance.cloned().unwrap_or_default();
+    let source = found.source.map(|status| {
+        let (status, reason) = match status {
+            SourceStatus::Found(found) => (found.instance.status.as_str(), "registered and passing"),
+            SourceStatus::Absent => ("absent", "no longer registered at this address in the searched services"),
+            SourceStatus::Unknown => ("unknown", "unknown: it was not found, but the search was incomplete"),
+        };
+        let reasons = match found.source {
+            Some(SourceStatus::Found(found)) if !found.problems.is_empty() => found.problems.clone(),
+            _ => vec![reason.to_owned()],
+        };
+        let (node, datacenter) = (instance.node, instance.node_datacenter);
+        InstanceSource { address: found.endpoint.clone(), node, datacenter, status: status.to_owned(), reasons }
+    });
+    let tasks = found.tasks.iter().map(|task| task_body(context, task)).collect();
+    InstanceMatchBody { id: found.id.to_owned(), service: instance.name, source, tasks }
+}
+
+fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask {
+    let mut body = wait::location_body(&task.location);
+    if let Some(report) = context.tasks.tasks.get(&task.location.task).filter(|_| !task.is_settled) {
+        body.obstacles = report.obstacles.iter().map(obstacle_body).collect();
+        body.next = report.next.as_ref().map(next_body);
+        if context.roles.allows_task(Role::Operate, &report.name) {
+            body.error_summary = report.failed_run().and_then(|run| run.error.as_deref()).map(error_summary::summarize);
+        }
+    }
+    body.excluded = match task.excluding_filter {
+        Some(filter) => Some(format!("the filter `{filter}` excludes it")),
+        None => task.is_elsewhere.then(|| "the task watches another source, datacenter or namespace".to_owned()),
+    };
+    let changes = [("added", task.added), ("removed", task.removed)];
+    let mut runs: Vec<_> = changes.into_iter().filter_map(|(change, event)| Some((change, event?))).collect();
+    runs.stable_sort_by_key(|(_, event)| std::cmp::Reverse(event.start_time));
+    for (change, event) in runs {
+        let start_time = rfc3339_nanos(event.start_time);
+        body.runs.push(InstanceRun { change: change.to_owned(), run: event.id.to_string(), start_time });
+    }
+    body
+}
+
+fn source_bodies(lookups: &BTreeMap<Query, Lookup>) -> Vec<SearchedSource> {
+    let mut by_site = BTreeMap::<Site, Lookup>::new();
+    for (query, lookup) in lookups {
+        let all = by_site.entry(query.site()).or_default();
+        all.searched.extend(lookup.searched.iter().cloned());
+        all.errors.extend(lookup.errors.iter().cloned());
+        all.missing_permissions.extend(lookup.missing_permissions.iter().cloned());
+    }
+    let body = |(site, all): (Site, Lookup)| SearchedSource {
+        name: site.to_string(),
+        services: all.searched.into_iter().collect(),
+        errors: all.errors.into_iter().collect(),
+        missing_permissions: all.missing_permissions.into_iter().collect(),
+    };
+    by_site.into_iter().map(body).collect()
+}

@@ -1,0 +1,199 @@
+//! `quorate instance show`: explains why tasks have an instance or not.
+
+use chrono::{DateTime, FixedOffset};
+use clap::{Args, Subcommand};
+use quorate_api::bodies::{
+    Explanation, InstanceBody, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, NextBody, SearchedSource,
+};
+use quorate_api::endpoints::GET_INSTANCE;
+use quorate_base::clock;
+use quorate_core::access::matches;
+use quorate_core::rollout::wait::InstanceName;
+
+use super::client::Client;
+use super::client_error::ClientError;
+use super::color::{Style, clean};
+use super::list_args::ListArgs;
+use super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::runs::{join_names, short_id};
+use super::status::sync;
+use super::table::{Table, cell, plain};
+use super::time;
+use super::view::View;
+
+/// The column at which the text after a label starts.
+const INDENT: usize = 8;
+/// Part of the error for an ambiguous ID, which only a leader that ignores `explain` returns.
+const AMBIGUOUS: &str = "' is ambiguous: ";
+/// Part of the sentence that describes the effect of an override.
+const OVERRIDE: &str = "` overrides the ";
+const OLDER_LEADER: &str = "==> Warning: the leader is too old to explain an instance. It did not query the sources or \
+                            search the runs. Upgrade it to see the reasons.";
+
+/// Subcommands of `instance`.
+#[derive(Debug, Subcommand)]
+pub(super) enum InstanceCommand {
+    /// Show what the source says about an instance, whether each task has it, and the runs that added and removed it
+    Show(ShowArgs),
+}
+
+/// Flags of `instance show`.
+#[derive(Debug, Args)]
+pub(super) struct ShowArgs {
+    #[command(flatten)]
+    list: ListArgs,
+    /// An instance ID, pod name, allocation ID or ADDRESS[:PORT]
+    #[arg(value_name = "INSTANCE", value_parser = InstanceName::parse)]
+    instance: InstanceName,
+    /// Task names or patterns. Defaults to all tasks that watch instances
+    #[arg(value_name = "TASK")]
+    patterns: Vec<String>,
+}
+
+pub(super) fn run(InstanceCommand::Show(args): &InstanceCommand) -> Result<(), Failure> {
+    let name = args.instance.to_string();
+    let endpoint = GET_INSTANCE.with_path_param(&name).flag("explain", true);
+    let client = Client::new(&args.list.address)?;
+    let response = client.call(args.patterns.iter().fold(endpoint, |endpoint, pattern| endpoint.with("task", pattern)));
+    if matches!(&response, Err(ClientError::Api { message, .. }) if message.contains(AMBIGUOUS)) {
+        print_stderr(OLDER_LEADER);
+    }
+    let value = response?;
+    let mut body: InstanceBody = client.deserialize(&value)?;
+    if body.explanation.is_none() {
+        print_stderr(OLDER_LEADER);
+    }
+    if args.list.json {
+        return print_stdout(&pretty(&value));
+    }
+    let now = clock::wall().fixed_offset();
+    let view = View::detect();
+    let is_selected =
+        |task: &str| args.patterns.is_empty() || args.patterns.iter().any(|pattern| matches(pattern, task));
+    body.tasks.retain(|task| is_selected(&task.name));
+    print_stdout(&match &body.explanation {
+        Some(explanation) => render(&name, explanation, now, view),
+        None if body.tasks.is_empty() => format!("No task has seen '{}' pass its checks and filters.\n", clean(&name)),
+        None => render_tasks(&body.tasks, now, view),
+    })
+}
+
+fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, view: View) -> String {
+    let Explanation { matches, more_matches, sources, unsearched_tasks, hint } = explanation;
+    let line = |style, text: &str| view.field("", 0, style, text);
+    let mut paragraphs: Vec<String> = matches.iter().map(|found| render_match(found, now, view)).collect();
+    let mut notes = String::new();
+    if *more_matches > 0 {
+        notes += &line(Style::Warn, &format!("{more_matches} more instances match. Select one by ADDRESS:PORT."));
+    }
+    if matches.is_empty() {
+        let is_complete = |source: &SearchedSource| source.errors.is_empty() && source.missing_permissions.is_empty();
+        let reason = if !unsearched_tasks.is_empty() || !sources.iter().all(is_complete) {
+            ", but the search was incomplete"
+        } else if sources.is_empty() {
+            ": no selected task watches instances"
+        } else {
+            " in the watched services"
+        };
+        notes += &line(
+            Style::Plain,
+            &format!("Found no instance '{name}'{reason}. {}", hint.as_deref().unwrap_or_default()),
+        );
+    }
+    let is_missing = |found: &InstanceMatchBody| found.source.as_ref().is_some_and(InstanceSource::is_missing);
+    let shows_search = matches.is_empty() || matches.iter().any(is_missing);
+    let note = |label, style, text: String| view.field(label, INDENT + 2, style, &text);
+    for source in sources {
+        if shows_search && (source.errors.is_empty() || !source.services.is_empty()) {
+            let services = source.services.join(", ");
+            let services =
+                if services.is_empty() { "no service matches".to_owned() } else { format!("only {services}") };
+            notes += &note("Searched", Style::Plain, format!("{}: {services}", source.name));
+        }
+        for error in &source.errors {
+            notes += &note("Not read", Style::Bad, format!("{}: {error}", source.name));
+        }
+        for permission in source.missing_permissions.iter().filter(|_| shows_search) {
+            notes += &note(
+                "Hidden",
+                Style::Warn,
+                format!("{} may hide instances from the agent: {permission}", source.name),
+            );
+        }
+    }
+    if !unsearched_tasks.is_empty() {
+        let tasks = join_names(unsearched_tasks.iter().cloned());
+        notes += &note("Not read", Style::Warn, format!("the sources of {tasks}: that requires the operate role"));
+    }
+    paragraphs.extend((!notes.is_empty()).then_some(notes));
+    paragraphs.join("\n")
+}
+
+fn render_match(found: &InstanceMatchBody, now: DateTime<FixedOffset>, view: View) -> String {
+    let part = |prefix: &str, text: &str| if text.is_empty() { String::new() } else { format!("{prefix}{text}") };
+    let mut heading = found.id.clone() + &part(" of ", &found.service);
+    let mut reasons = String::new();
+    if let Some(source) = &found.source {
+        heading.extend([part(", ", &source.address), part(", on ", &source.node), part(" in ", &source.datacenter)]);
+        let style = if source.status == "passing" { Style::Good } else { Style::Bad };
+        for (index, reason) in source.reasons.iter().enumerate() {
+            reasons += &view.field(if index == 0 { "Source" } else { "" }, INDENT, style, reason);
+        }
+    }
+    format!("{}{reasons}\n{}", view.field("", 0, Style::Heading, &heading), render_tasks(&found.tasks, now, view))
+}
+
+fn render_tasks(tasks: &[InstanceTask], now: DateTime<FixedOffset>, view: View) -> String {
+    let mut table = Table::new(&["TASK", "HAS IT"]).truncate_last_column_only();
+    let mut first_details = Vec::new();
+    for task in tasks {
+        let style = if task.has == "yes" { Style::Good } else { Style::Warn };
+        table.row(vec![plain(&task.name), cell(style, &task.has)]);
+        let mut details = details(task, now).into_iter();
+        first_details.push(plain(details.next().unwrap_or_default()));
+        details.for_each(|detail| table.note(Style::Plain, &detail, usize::MAX));
+    }
+    table.append_column("DETAIL", first_details);
+    table.render(view)
+}
+
+/// Returns the reasons for a task's state, the most important first.
+fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
+    let mut details: Vec<String> = task.excluded.iter().cloned().collect();
+    let mut all_advice: Vec<NextBody> =
+        task.obstacles.iter().map(|obstacle| obstacle.advice(task.next.as_ref())).collect();
+    if let Some(next) = task.next.as_ref().filter(|next| next.cause.is_some() && !all_advice.contains(next)) {
+        all_advice.insert(0, next.clone());
+    }
+    let mut commands = Vec::new();
+    for mut advice in all_advice {
+        let cause = advice.cause.as_ref().map(ToString::to_string).unwrap_or_default();
+        let until = advice.at.as_ref().map(|at| format!(" (until {})", time::display(at, now))).unwrap_or_default();
+        // `task run` overrides a guard or a window for all instances, so it is no advice about one of them.
+        if advice.command.take_if(|command| command.starts_with("quorate task run ")).is_some() {
+            advice.text =
+                advice.text.split(". ").filter(|sentence| !sentence.contains(OVERRIDE)).collect::<Vec<_>>().join(". ");
+        }
+        details.push(format!("{cause}: {}{until}", advice.text));
+        commands.extend(sync::command_line(&advice).filter(|line| !commands.contains(line)));
+    }
+    details.extend(task.error_summary.as_ref().map(|error| format!("error: {error}")));
+    details.extend(commands);
+    match (task.has.as_str(), task.listed) {
+        _ if !details.is_empty() => {}
+        ("no", true) => details.push("the task's next run adds it".to_owned()),
+        ("yes", false) => details.push("the task's next run removes it".to_owned()),
+        ("maybe", _) => details.push("no successful run has confirmed its current address and status".to_owned()),
+        _ => {}
+    }
+    let describe = |run: &InstanceRun| {
+        format!("{} at {} by run {}", run.change, time::display(&run.start_time, now), short_id(&run.run))
+    };
+    match (task.has.as_str(), task.runs.first().map(|run| run.change.as_str())) {
+        ("yes", Some("removed")) => details.push("added again by a run that does not name it".to_owned()),
+        ("no", Some("added")) => details.push("removed by a run that does not name it".to_owned()),
+        _ => {}
+    }
+    details.extend(task.runs.iter().map(describe));
+    details
+}
