@@ -162,7 +162,9 @@ fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
     let mut details: Vec<String> = task.excluded.iter().cloned().collect();
     let mut all_advice: Vec<NextBody> =
         task.obstacles.iter().map(|obstacle| obstacle.advice(task.next.as_ref())).collect();
-    if let Some(next) = task.next.as_ref().filter(|next| next.cause.is_some() && !all_advice.contains(next)) {
+    if let Some(next) =
+        task.next.as_ref().filter(|next| next.cause.is_some() && all_advice.iter().all(|it| it.cause != next.cause))
+    {
         all_advice.insert(0, next.clone());
     }
     let mut commands = Vec::new();

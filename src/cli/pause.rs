@@ -70,23 +70,19 @@ impl Force {
         Ok(true)
     }
 
-    /// Returns a note if the requested run is held back by a change window or a pause, or else an empty string.
+    /// Returns a note if the requested run is held back by a change window or a pause, or else an empty string. A hold would
+    /// outlast those, so the note includes it.
     pub(super) fn window_note(&self, client: &Client, name: &str) -> String {
-        let fetch_obstacle = || {
-            super::task::fetch_task(client, name)
-                .ok()??
-                .obstacles
-                .into_iter()
-                .find(|it| it.name == ObstacleKind::Window || it.name == ObstacleKind::Paused)
+        let Some(task) = (!self.force).then(|| super::task::fetch_task(client, name).ok()?).flatten() else {
+            return String::new();
         };
-        let Some(window) = (!self.force).then(fetch_obstacle).flatten() else { return String::new() };
-        let lines = sync::format_advice(
-            &format!("The run is waiting ({})", window.name),
-            &window.advice(None),
-            WIDTH - 4,
-            clock::wall().fixed_offset(),
-        );
-        format!("    {}\n", lines.join("\n    "))
+        let find = |kinds: &[ObstacleKind]| task.obstacles.iter().find(|it| it.name.is_any(kinds));
+        let Some(window) = find(&[ObstacleKind::Window, ObstacleKind::Paused]) else { return String::new() };
+        let lines = std::iter::once(window).chain(find(&[ObstacleKind::Held])).flat_map(|obstacle| {
+            let head = format!("The run is waiting ({})", obstacle.name);
+            sync::format_advice(&head, &task.advice_for(obstacle), WIDTH - 4, clock::wall().fixed_offset())
+        });
+        format!("    {}\n", lines.collect::<Vec<_>>().join("\n    "))
     }
 }
 

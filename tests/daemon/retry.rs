@@ -95,7 +95,13 @@ fn a_pause_defers_a_retry_which_keeps_the_missing_instances_under_the_next_leade
     let balancer = Balancer::parked("guard_mode = \"keep\"");
     balancer.list(&["w3"]);
     balancer.wait_for_obstacle("guard");
-    balancer.run(0, "pause");
+    for step in ["resume", "pause"] {
+        balancer.run(0, step);
+        for command in ["status", "task list", "task show lb"] {
+            let shown = balancer.run(0, command);
+            assert!(shown.contains("quorate task retry lb") && !shown.contains("quorate task run"), "{shown}");
+        }
+    }
     balancer.run(0, "task retry lb");
     balancer.site[0].kill();
     balancer.site.wait_leader(1, &[1, 2]);

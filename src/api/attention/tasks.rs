@@ -86,7 +86,7 @@ fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &Obst
     let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
     let advice = task.advice_for(obstacle);
     ProblemBody {
-        next: task.next.clone().filter(|next| *next == advice),
+        next: task.next.clone().filter(|next| next.cause == advice.cause),
         resources: hold.into_iter().flat_map(|hold| &hold.resources).take(RESOURCES_MAX).cloned().collect(),
         severity: if is_decision { Severity::Warning } else { Severity::Critical }.into(),
         command: advice.command,

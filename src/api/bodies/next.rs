@@ -1,7 +1,7 @@
 //! The body for a task's next step, and the advice that a client derives from it.
 
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::next::{Actor, ENDS_WAIT, NextAction};
+use quorate_core::task::next::{Actor, BEFORE_OVERRIDE, ENDS_WAIT, NextAction};
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
@@ -60,11 +60,15 @@ impl NextBody {
 }
 
 impl ObstacleBody {
-    /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause, and otherwise its own
-    /// text and command. That is also the fallback for an agent that sends no next step.
+    /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause or comes
+    /// [before an override](BEFORE_OVERRIDE), and otherwise its own text and command. That is also the fallback for an agent that sends no next step.
     pub fn advice(&self, next: Option<&NextBody>) -> NextBody {
         if let Some(next) = next.filter(|next| next.cause.as_ref() == Some(&self.name)) {
             return next.clone();
+        }
+        if let Some(next) = next.filter(|next| self.name == ObstacleKind::Guard && next.is_caused_by(&BEFORE_OVERRIDE))
+        {
+            return NextBody { text: format!("{}. Apart from that, {}", self.text, next.text), ..next.clone() };
         }
         let is_refused = next.is_some_and(|next| next.is_caused_by(&REFUSES_RUNS))
             && self.name.known().is_some_and(ObstacleKind::asks_for_run);

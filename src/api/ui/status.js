@@ -33,8 +33,16 @@ export const triggerText = (trigger) => (TRIGGER_NOTES.has(trigger) ? `${trigger
 
 export const isBehind = (task) => task.sync?.state === "behind";
 
-/** Returns an obstacle with the text, time and command of the task's next step, if it is that step's cause. */
-export const advised = (obstacle, next) => (obstacle && next?.cause === obstacle.name ? { ...obstacle, text: next.text, until: next.at, command: next.command, action: next.action } : obstacle);
+/** The causes whose step replaces the advice to override a guard. */
+const BEFORE_OVERRIDE = ["parked", "state-locked", "retry", "cancelled", "failed", "stale-run", "order"];
+
+/** Returns an obstacle with the text, time and command of the task's next step, if that step is about it. */
+export function advised(obstacle, next) {
+  const isCause = obstacle && next?.cause === obstacle.name;
+  if (!isCause && !(obstacle?.name === "guard" && BEFORE_OVERRIDE.includes(next?.cause))) return obstacle;
+  const text = isCause ? next.text : `${obstacle.text}. Apart from that, ${next.text}`;
+  return { ...obstacle, text, until: next.at, command: next.command, action: next.action };
+}
 
 /** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */
 export function obstacleText({ name, text, until, action }, since) {
@@ -50,7 +58,7 @@ export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCall
 export function statusDetails(task) {
   const obstacle = advised(task.sync?.reason, task.next);
   return [
-    obstacle && (!task.summary || task.summary.reason === obstacle.text) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary?.reason),
+    obstacle && (!task.summary || obstacle.text.startsWith(task.summary.reason)) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary?.reason),
     errorLine(taskError(task)),
     obstacle?.command && h("div", {}, commandLine(obstacle.command)),
   ];

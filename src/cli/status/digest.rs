@@ -75,6 +75,7 @@ impl<'a> Digest<'a> {
         let unexplained = obstacles.iter().filter(|it| it.name != ObstacleKind::Retry || error.is_none());
         let mut reasons: Vec<String> =
             unexplained.filter_map(|obstacle| describe(&task.advice_for(obstacle))).collect();
+        reasons.dedup_by(|later, earlier| earlier.ends_with(later.as_str()));
         if task.summary.is_none() && task.sync.is_none() {
             reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
         }

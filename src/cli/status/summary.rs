@@ -24,7 +24,7 @@ pub(in crate::cli) fn style(status: &OpenEnum<SummaryStatus>) -> Style {
 pub(super) fn blocked_note(task: &ClusterTaskBody) -> Option<String> {
     let summary = task.summary.as_ref().filter(|summary| summary.status == SummaryStatus::Blocked)?;
     let advice = task.advice_for(super::sync::reason(task)?);
-    let is_explained = advice.text.split_whitespace().eq(summary.reason.split_whitespace());
+    let is_explained = advice.text.split_whitespace().collect::<Vec<_>>().join(" ").starts_with(&summary.reason);
     (!is_explained).then(|| format!("Blocked: {}", summary.reason))
 }
 

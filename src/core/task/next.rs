@@ -97,6 +97,17 @@ impl Next {
 /// because they are intended or tend to clear by themselves.
 pub const ENDS_WAIT: [ObstacleKind; 3] = [ObstacleKind::Held, ObstacleKind::EarlierTask, ObstacleKind::NoOutputs];
 
+/// The causes whose step replaces the advice to override a guard, because an override does not resolve them.
+pub const BEFORE_OVERRIDE: [ObstacleKind; 7] = [
+    ObstacleKind::Parked,
+    ObstacleKind::StateLocked,
+    ObstacleKind::Retry,
+    ObstacleKind::Cancelled,
+    ObstacleKind::Failed,
+    ObstacleKind::StaleRun,
+    ObstacleKind::Order,
+];
+
 /// Returns a task's next step.
 pub(super) fn decide(task: &TaskState, gate: Gate<'_>) -> Next {
     let next = own_step(task, gate.holds);
@@ -112,6 +123,9 @@ pub(super) fn decide(task: &TaskState, gate: Gate<'_>) -> Next {
         let (problem, command) = match (step.actor, step.action, step.cause) {
             (Actor::Operator, NextAction::Wait, Some(ObstacleKind::Failed)) => {
                 ("failed and is not retried", retry_command(name))
+            }
+            (Actor::Operator, NextAction::Wait, Some(ObstacleKind::Cancelled)) => {
+                ("was canceled and is not retried", retry_command(name))
             }
             (Actor::Operator, NextAction::Wait, Some(ObstacleKind::Held | ObstacleKind::StateLocked)) => {
                 ("is blocked until an operator acts", format!("quorate task show {name}"))
@@ -148,6 +162,11 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
         ObstacleKind::Parked => Next { action: NextAction::Retry, command: Some(retry_command(task.name())), ..wait },
         ObstacleKind::Failed | ObstacleKind::Cancelled | ObstacleKind::StaleRun | ObstacleKind::NotRun => {
             let delay = task.blocking_obstacles(RunKind::Apply).next().cloned().or_else(|| task.progress());
+            // A request would only join the queue.
+            if let Some(queued) = delay.as_ref().filter(|delay| delay.kind == ObstacleKind::Queued) {
+                let text = format!("{}. The retry is queued: {}", wait.text, queued.text);
+                return Next { action: NextAction::Retry, at: None, actor: Actor::Agent, text, command: None, ..wait };
+            }
             let (action, at, actor) = match task.schedule.next {
                 Some(tick) if retry_at.is_none_or(|retry_at| tick < retry_at) => {
                     (NextAction::Run, Some(tick), Actor::Agent)
@@ -180,7 +199,14 @@ fn cause(task: &TaskState) -> Option<Obstacle> {
         kind => kind.is_about_edit() || matches!(kind, ObstacleKind::SourceFailing | ObstacleKind::Order),
     };
     let of_runs = task.out_of_sync_reason(|kind| !lets_runs_pass(kind)).filter(|obstacle| !obstacle.is_intentional());
-    let cause = of_runs.unwrap_or_else(|| out_of_sync.reason.clone());
+    // A pause or a window defers the retry of a task that keeps its instances. The override would be the only other advice.
+    let failure_behind_guard = || {
+        let mut obstacles = task.visible_obstacles().into_iter();
+        obstacles.find(|it| BEFORE_OVERRIDE.contains(&it.kind) && !lets_runs_pass(it.kind))
+    };
+    let is_guarded = out_of_sync.reason.kind == ObstacleKind::Guard && lets_runs_pass(ObstacleKind::Guard);
+    let cause =
+        of_runs.or_else(|| is_guarded.then(failure_behind_guard)?).unwrap_or_else(|| out_of_sync.reason.clone());
     let deeper_cause = match cause.kind {
         ObstacleKind::NoInputs => task.obstacles.iter().find(|obstacle| obstacle.kind == ObstacleKind::SourceFailing),
         // The guard would refuse the retry.

@@ -88,7 +88,7 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
             advice.at.as_deref().and_then(|at| time::parse(at, &row.now)).is_some_and(|at| at - row.now > LONG_BACKOFF);
         let is_needed = advice.actor == Actor::Operator || obstacle.command.is_some() || is_distant;
         let Some(command) = advice.command.filter(|_| is_needed) else { continue };
-        let purpose = match obstacle.name.known() {
+        let purpose = match advice.cause.and_then(|cause| cause.known()) {
             Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
             Some(ObstacleKind::Guard) => {
                 steps.push(Step {

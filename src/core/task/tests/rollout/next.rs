@@ -119,6 +119,9 @@ fn a_retry_has_the_instances_that_a_guard_keeps() {
     world.fail_run("lb");
     assert_eq!((world.reason("lb"), world.tasks.view().blocking_guard("lb")), (Some("guard"), None));
     world.expect_next("lb", (NextAction::Retry, Actor::Agent, ObstacleKind::Failed), RETRY);
+    world.tasks.obstacles().set_pause(Some(pause()));
+    assert_eq!(world.next("lb").command.as_deref(), RETRY);
+    world.tasks.obstacles().set_pause(None);
     for _ in 0..2 {
         world.retry("lb");
         assert_eq!(world.apply_all(), ["lb a:1 b:1 c:1 d:1"]);
@@ -215,6 +218,23 @@ fn a_wait_for_an_earlier_task_ends_only_if_that_task_needs_an_operator() {
     );
     world.retry("fw");
     assert_eq!(ends_wait(&mut world), [false, false]);
+    world.end("fw", Outcome::Cancelled("me".to_owned()));
+    assert_eq!(ends_wait(&mut world), [true, true]);
+}
+
+#[test]
+fn a_queued_retry_advises_freeing_a_slot() {
+    let settings = SchedulerSettings { max_parallel: 1, spare_slots: 0, ..SchedulerSettings::default() };
+    let mut world = World::with(vec![on_services("lb", &["web"]), command("hung")], settings);
+    world.lead(1);
+    world.register("a:1");
+    world.apply_all();
+    world.register("a:1 b:1");
+    world.fail_run("lb");
+    world.retry("hung");
+    world.pass(10.0);
+    world.expect_next("lb", (NextAction::Retry, Actor::Agent, ObstacleKind::Failed), None);
+    assert!(world.next("lb").text.ends_with("raise `max_parallel`"));
 }
 
 #[test]
