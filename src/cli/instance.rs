@@ -79,7 +79,7 @@ pub(super) fn run(InstanceCommand::Show(args): &InstanceCommand) -> Result<(), F
 }
 
 fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, view: View) -> String {
-    let Explanation { matches, more_matches, sources, unsearched_tasks, hint } = explanation;
+    let Explanation { matches, more_matches, sources, unsearched_tasks, unnamed_changes, hint } = explanation;
     let line = |style, text: &str| view.field("", 0, style, text);
     let mut paragraphs: Vec<String> = matches.iter().map(|found| render_match(found, now, view)).collect();
     let mut notes = String::new();
@@ -124,6 +124,13 @@ fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, vie
     if !unsearched_tasks.is_empty() {
         let tasks = join_names(unsearched_tasks.iter().cloned());
         notes += &note("Not read", Style::Warn, format!("the sources of {tasks}: that requires the operate role"));
+    }
+    if !unnamed_changes.is_empty() {
+        let describe = |(task, run): (&String, &InstanceRun)| {
+            format!("run {} of {task} at {}", short_id(&run.run), time::display(&run.start_time, now))
+        };
+        let runs = join_names(unnamed_changes.iter().map(describe));
+        notes += &note("Unnamed", Style::Warn, format!("it may be among the changes that these do not name: {runs}"));
     }
     paragraphs.extend((!notes.is_empty()).then_some(notes));
     paragraphs.join("\n")

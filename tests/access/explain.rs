@@ -204,6 +204,9 @@ fn only_an_operator_of_the_task_sees_the_source_and_addresses() {
 fn a_source_that_hides_or_fails_is_not_taken_for_an_empty_one() {
     let setup = Setup::start(TASKS, &INSTANCES);
     let path = format!("acl/policy/{}", setup.policy);
+    setup.consul.put(&path, &policy(&format!(r#"{ALL_NODES} node "h2" {{ policy = "deny" }}"#), ""));
+    register(&setup.consul, "web", "web-4", 1, &json!({}));
+    assert_has(&setup.wait_shown("web-2", r#"node:read for "h2""#), &["Source unknown"], &["no longer registered"]);
     setup.consul.put(&path, &policy(r#"node "h1" { policy = "read" } node "h2" { policy = "read" }"#, ""));
     register(&setup.consul, "web", "web-3", 3, &json!({}));
     assert_has(&setup.wait_shown("web-3", "is missing node:read for all nodes"), &["Found no"], &["service:read"]);
@@ -284,6 +287,7 @@ fn a_failover_loses_neither_the_name_of_a_removed_instance_nor_the_output_of_a_r
           condition "services" { names = ["web"] }
           min_instances = 1  guard_mode = "keep"  drift { every = "10s"  action = "correct" }
         }
+        task { name = "plain"  command = ["true"]  condition "services" { names = ["web"] } }
         task { name = "large"  command = ["true"]  changes = true  condition "services" { names = ["web", "api"] } }"#;
     // A leader stores no hashes for more than 100 inputs.
     let ids: Vec<String> = (0..101).map(|number| format!("api-{number}")).collect();
@@ -305,6 +309,7 @@ fn a_failover_loses_neither_the_name_of_a_removed_instance_nor_the_output_of_a_r
     let shown = setup.wait_shown("web-2", "large no removed at");
     assert_has(&shown, &["10.9.0.2:80", "no longer registered"], &[]);
     setup.wait_shown("web-2", "small no removed at");
+    assert_has(&setup.wait_shown("web-2", "of plain at"), &["Unnamed"], &["of small at"]);
     assert_has(&setup.wait_shown("api", "large no removed at"), &["10.9.0.2:80", "api of api, 10.9.0.1:80"], &[]);
     assert_has(&setup.run(&["task", "show", "small"]), &[&format!("quorate task logs -run {repeat} small")], &[]);
     assert_has(&setup.run(&["task", "logs", "-follow", "-run", &repeat, "small"]), &["refilled after a reload"], &[]);

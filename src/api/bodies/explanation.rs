@@ -1,5 +1,7 @@
 //! Bodies that explain why tasks have an instance or not.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::InstanceTask;
@@ -16,6 +18,8 @@ pub struct Explanation {
     pub sources: Vec<SearchedSource>,
     /// The tasks whose sources were not searched, because the caller is missing the operate role for them.
     pub unsearched_tasks: Vec<String>,
+    /// For each task, the latest run whose unnamed changes may include the instance, unless a later run names it.
+    pub unnamed_changes: BTreeMap<String, InstanceRun>,
     /// Advice about a name that matches no instance, such as a close match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
@@ -74,11 +78,11 @@ pub struct SearchedSource {
     pub missing_permissions: Vec<String>,
 }
 
-/// A successful run that added or removed an instance.
+/// A run that added or removed an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InstanceRun {
-    /// `added` or `removed`.
+    /// `added` or `removed` for a successful run, or `unknown` if the run does not name the instance.
     pub change: String,
     /// The run ID.
     #[cfg_attr(test, schemars(extend("format" = "uuid")))]

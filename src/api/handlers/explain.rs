@@ -9,6 +9,7 @@ use quorate_core::access::{Role, check_pattern};
 use quorate_core::definition::{Query, Site};
 use quorate_core::rollout::wait::{InstanceName, WaitError};
 use quorate_core::task::explain::{InstanceMatch, KnownInstances, Lookup, SourceStatus, TaskMatch};
+use quorate_core::task::report::RunEvent;
 use quorate_core::task::run_search::TaskRuns;
 use quorate_report::error_summary;
 
@@ -43,7 +44,14 @@ pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     let runs = events.iter().map(|(task, events)| (task, TaskRuns::new(events))).collect_map();
     let matches = known.explain(&lookups, &runs);
     let unsearched_tasks = known.tasks.iter().filter(|task| !known.may_look_up(task));
+    let unnamed_changes = known.tasks.iter().filter_map(|task| {
+        let run = runs.get(&task.task)?.latest_unnamed()?;
+        let mut of_task = matches.iter().flat_map(|found| &found.tasks).filter(|it| it.location.task == task.task);
+        let may_concern = matches.is_empty() || of_task.any(|it| it.is_unnamed_since(run));
+        may_concern.then(|| (task.task.to_string(), run_body("unknown", run)))
+    });
     let explanation = Explanation {
+        unnamed_changes: unnamed_changes.collect_map(),
         matches: matches.iter().take(MATCHES_MAX).map(|found| match_body(context, found)).collect(),
         more_matches: matches.len().saturating_sub(MATCHES_MAX),
         sources: source_bodies(&lookups),
@@ -66,7 +74,9 @@ fn match_body(context: &LeaderContext<'_>, found: &InstanceMatch<'_>) -> Instanc
         let (status, reason) = match status {
             SourceStatus::Found(found) => (found.instance.status.as_str(), "registered and passing"),
             SourceStatus::Absent => ("absent", "no longer registered at this address in the searched services"),
-            SourceStatus::Unknown => ("unknown", "unknown: it was not found, but the search was incomplete"),
+            SourceStatus::Unknown => {
+                ("unknown", "unknown: it was not found, but the source may hide it or was not read")
+            }
         };
         let reasons = match found.source {
             Some(SourceStatus::Found(found)) if !found.problems.is_empty() => found.problems.clone(),
@@ -95,11 +105,12 @@ fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask 
     let changes = [("added", task.added), ("removed", task.removed)];
     let mut runs: Vec<_> = changes.into_iter().filter_map(|(change, event)| Some((change, event?))).collect();
     runs.stable_sort_by_key(|(_, event)| std::cmp::Reverse(event.start_time));
-    for (change, event) in runs {
-        let start_time = rfc3339_nanos(event.start_time);
-        body.runs.push(InstanceRun { change: change.to_owned(), run: event.id.to_string(), start_time });
-    }
+    body.runs = runs.into_iter().map(|(change, event)| run_body(change, event)).collect();
     body
+}
+
+fn run_body(change: &str, event: &RunEvent) -> InstanceRun {
+    InstanceRun { change: change.to_owned(), run: event.id.to_string(), start_time: rfc3339_nanos(event.start_time) }
 }
 
 fn source_bodies(lookups: &BTreeMap<Query, Lookup>) -> Vec<SearchedSource> {

@@ -8,16 +8,17 @@ use quorate_core::definition::duration;
 pub(super) enum TimeArg {
     Exact(DateTime<FixedOffset>),
     Ago(TimeDelta),
-    /// The latest such local time.
-    OfDay(NaiveTime),
+    /// The latest such local time, and the length of the minute or second that it names.
+    OfDay(NaiveTime, TimeDelta),
 }
 
 impl TimeArg {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let of_day = NaiveTime::parse_from_str(text, "%H:%M:%S").or_else(|_| NaiveTime::parse_from_str(text, "%H:%M"));
+        let of_day = |format, unit| NaiveTime::parse_from_str(text, format).map(|time| Self::OfDay(time, unit));
+        let of_day = of_day("%H:%M:%S", TimeDelta::seconds(1)).or_else(|_| of_day("%H:%M", TimeDelta::minutes(1)));
         let ago = || TimeDelta::from_std(duration::parse(text).ok()?).ok();
         let exact = DateTime::parse_from_rfc3339(text);
-        exact.map(Self::Exact).or(of_day.map(Self::OfDay)).ok().or_else(|| ago().map(Self::Ago)).ok_or(
+        exact.map(Self::Exact).or(of_day).ok().or_else(|| ago().map(Self::Ago)).ok_or(
             "use a time of day such as 03:12 or 03:12:30, a duration such as 2h, or RFC 3339 such as 2026-11-23T03:12:00Z",
         )
     }
@@ -26,7 +27,7 @@ impl TimeArg {
         let resolved = match self {
             Self::Exact(time) => return time,
             Self::Ago(delta) => now.clone().checked_sub_signed(delta),
-            Self::OfDay(time) => {
+            Self::OfDay(time, _) => {
                 // A change to or from daylight saving time skips or repeats an hour.
                 let days = now.date_naive().iter_days().rev().take(3);
                 let times = days.map(|day| now.timezone().from_local_datetime(&day.and_time(time)));
@@ -39,6 +40,14 @@ impl TimeArg {
         };
         resolved.map_or_else(DateTime::default, |time| time.fixed_offset()).max(DateTime::<FixedOffset>::default())
     }
+
+    /// Returns the last instant that the time names, so that `-until 03:12` includes a run at 03:12:09.
+    fn resolve_end<Zone: TimeZone>(self, now: &DateTime<Zone>) -> DateTime<FixedOffset> {
+        match self {
+            Self::OfDay(_, unit) => self.resolve(now) + unit - TimeDelta::nanoseconds(1),
+            Self::Exact(_) | Self::Ago(_) => self.resolve(now),
+        }
+    }
 }
 
 /// Resolves `-since` and `-until`. At 03:13, `-since 03:10 -until 03:15` ends in two minutes, not yesterday.
@@ -48,11 +57,11 @@ pub(super) fn resolve<Zone: TimeZone>(
     now: &DateTime<Zone>,
 ) -> [Option<DateTime<FixedOffset>>; 2] {
     let start = since.map(|since| since.resolve(now));
-    let mut end = until.map(|until| until.resolve(now));
-    if let (Some(start), Some(until @ TimeArg::OfDay(_))) = (start, until)
+    let mut end = until.map(|until| until.resolve_end(now));
+    if let (Some(start), Some(until @ TimeArg::OfDay(..))) = (start, until)
         && end < Some(start)
     {
-        let upcoming = until.resolve(&(start + TimeDelta::hours(12)).with_timezone(&now.timezone()));
+        let upcoming = until.resolve_end(&(start + TimeDelta::hours(12)).with_timezone(&now.timezone()));
         end = end.max(Some(upcoming));
     }
     [start, end]
@@ -72,6 +81,7 @@ mod tests {
     #[test]
     fn a_time_of_day_is_the_latest_one_and_a_duration_counts_back() {
         assert_eq!(period("03:12", "3:12:30"), ["23 03:12:00+01", "23 03:12:30+01"]);
+        assert_eq!(period("03:12", "03:12"), ["23 03:12:00+01", "23 03:12:59+01"]);
         assert_eq!(period("03:14", ""), ["22 03:14:00+01", ""]);
         assert_eq!(period("2d", "2h"), ["21 03:13:00+01", "23 01:13:00+01"]);
         assert_eq!(period("", "2026-11-20T10:00:00Z"), ["", "20 10:00:00+00"]);
@@ -82,8 +92,8 @@ mod tests {
 
     #[test]
     fn a_period_may_end_later_today_but_swapped_times_stay_swapped() {
-        assert_eq!(period("03:10", "03:15"), ["23 03:10:00+01", "23 03:15:00+01"]);
-        assert_eq!(period("23:50", "00:10"), ["22 23:50:00+01", "23 00:10:00+01"]);
-        assert_eq!(period("03:10", "03:05"), ["23 03:10:00+01", "23 03:05:00+01"]);
+        assert_eq!(period("03:10", "03:15"), ["23 03:10:00+01", "23 03:15:59+01"]);
+        assert_eq!(period("23:50", "00:10"), ["22 23:50:00+01", "23 00:10:59+01"]);
+        assert_eq!(period("03:10", "03:05"), ["23 03:10:00+01", "23 03:05:59+01"]);
     }
 }

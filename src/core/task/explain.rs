@@ -123,6 +123,13 @@ pub struct TaskMatch<'a> {
     pub removed: Option<&'a RunEvent>,
 }
 
+impl TaskMatch<'_> {
+    /// Whether neither this run nor a later one is known to have added or removed the instance.
+    pub fn is_unnamed_since(&self, run: &RunEvent) -> bool {
+        self.added.iter().chain(&self.removed).all(|named| named.start_time < run.start_time)
+    }
+}
+
 /// The ID, endpoint, service and key of an instance. The run history has only the first two.
 type MatchKey<'a> = (&'a str, String, &'a str, String);
 
@@ -219,13 +226,15 @@ fn explain_match<'a>(
         if !has_known_it && found.is_none() && !task.known.watches(identity.2) {
             continue;
         }
+        let (presence, is_listed) =
+            located.map_or((task.known.other_presence, false), |(_, presence, is_listed)| (*presence, *is_listed));
         let is_complete = task.lookups.iter().all(|lookup| lookup.is_complete());
         let is_absent = !task.lookups.is_empty() && is_complete && found.is_none();
         if found_anywhere.is_none() && has_known_it && !task.lookups.is_empty() {
-            source = if is_absent { source.or(Some(SourceStatus::Absent)) } else { Some(SourceStatus::Unknown) };
+            // A watch that suspects an ACL keeps listing what the lookup does not find.
+            let is_gone = is_absent && !is_listed;
+            source = if is_gone { source.or(Some(SourceStatus::Absent)) } else { Some(SourceStatus::Unknown) };
         }
-        let (presence, is_listed) =
-            located.map_or((task.known.other_presence, false), |(_, presence, is_listed)| (*presence, *is_listed));
         // The task's results can be older than the lookup.
         let is_wanted = found.map_or(is_listed && !is_absent, |found| {
             found.instance.status == PASSING && found.excluding_filter.is_none()

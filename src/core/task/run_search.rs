@@ -93,11 +93,19 @@ impl<'a> TaskRuns<'a> {
 
     /// Counts the runs in the period that do not name all of their changes.
     pub fn count_unnamed(&self, period: Period) -> usize {
-        let is_incomplete = |event: &RunEvent| match &event.input_changes {
-            Some(changes) => changes.omitted_causes > 0,
-            None => !event.is_skipped,
-        };
-        self.0.iter().filter(|event| period.overlaps(event.start_time, event.end_time) && is_incomplete(event)).count()
+        self.0.iter().filter(|event| period.overlaps(event.start_time, event.end_time) && has_unnamed(event)).count()
+    }
+
+    /// Returns the latest run that does not name all of its changes, except the oldest, which has nothing to compare with.
+    pub fn latest_unnamed(&self) -> Option<&'a RunEvent> {
+        self.0.split_last()?.1.iter().copied().find(|event| has_unnamed(event))
+    }
+}
+
+fn has_unnamed(event: &RunEvent) -> bool {
+    match &event.input_changes {
+        Some(changes) => changes.omitted_causes > 0,
+        None => !event.is_skipped,
     }
 }
 

@@ -66,6 +66,8 @@ fn a_search_tells_what_it_can_miss() {
     let runs = TaskRuns::new(&events);
     assert_eq!([period(0, 9), period(1, 9)].map(|period| runs.late_start(period)), [Some(at(1)), None]);
     assert_eq!([period(0, 9), period(2, 2), period(3, 9)].map(|period| runs.count_unnamed(period)), [2, 1, 0]);
+    assert_eq!(runs.latest_unnamed().map(|run| run.epoch), Some(2));
+    assert_eq!(TaskRuns::new(&events[2..]).latest_unnamed(), None);
 }
 
 #[test]
