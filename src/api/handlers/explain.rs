@@ -46,9 +46,13 @@ pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     let unsearched_tasks = known.tasks.iter().filter(|task| !known.may_look_up(task));
     let unnamed_changes = known.tasks.iter().filter_map(|task| {
         let run = runs.get(&task.task)?.latest_unnamed()?;
-        let mut of_task = matches.iter().flat_map(|found| &found.tasks).filter(|it| it.location.task == task.task);
-        let may_concern = matches.is_empty() || of_task.any(|it| it.is_unnamed_since(run));
-        may_concern.then(|| (task.task.to_string(), run_body("unknown", run)))
+        // If only the runs remember an instance, its service is unknown, so any task may have had it.
+        let may_concern = |found: &InstanceMatch<'_>| {
+            let of_task = found.tasks.iter().find(|it| it.location.task == task.task);
+            of_task.map_or(found.instance.is_none(), |it| it.is_unnamed_since(run))
+        };
+        (matches.is_empty() || matches.iter().any(may_concern))
+            .then(|| (task.task.to_string(), run_body("unknown", run)))
     });
     let explanation = Explanation {
         unnamed_changes: unnamed_changes.collect_map(),
