@@ -74,13 +74,17 @@ fn each_api_write_logs_one_audit_entry_and_ordinary_reads_log_none() {
             // Requests a single response instead of a stream.
             let target = format!("{}?version=1&format=json&secret={SECRET}", path.replace("{name}", "long"));
             let answer = site[0].send(&method.to_uppercase(), &target, body.as_ref()).unwrap();
-            let found = new_lines(&trail, before);
             // A snapshot has all states, so saving one is audited like a change. So is the history of revisions.
             if method == "get" && !["/v1/snapshot", "/v1/tasks/{name}/history"].contains(&path.as_str()) {
-                assert_eq!(found, Vec::<Value>::new(), "{path}");
+                assert_eq!(new_lines(&trail, before), Vec::<Value>::new(), "{path}");
                 continue;
             }
             changes += 1;
+            // The response to a read does not wait for its line.
+            if method == "get" {
+                eventually("the read is audited", || lines(&trail).len() > before);
+            }
+            let found = new_lines(&trail, before);
             let [line] = found.as_slice() else { panic!("{method} {path}: {found:#?}") };
             assert_eq!(line["stage"], "done", "{line}");
             assert_eq!(line["status"], answer.status, "{line}");
