@@ -1,4 +1,5 @@
-//! The route table, which drives the server, metrics, audit trail and API documentation.
+//! The route table, which drives the server, metrics, audit trail and API documentation. It replaces actix's router,
+//! because a forwarded request bypasses the HTTP server and must match the same route as on the follower.
 //!
 //! A row is `METHOD path, NAME => who handler, permission, [columns] => description`:
 //!

@@ -1,5 +1,5 @@
-//! Accepts connections and serves HTTP. A custom accept loop allows rejecting a connection early and closing it at any
-//! time.
+//! Accepts connections and serves HTTP. The accept loop is custom, because actix can neither limit connections per
+//! client nor evict an idle connection for a new one.
 //!
 //! Everything runs on one thread, so a slow or hostile client costs a socket and some memory but never delays the
 //! gossip thread.

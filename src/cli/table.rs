@@ -1,4 +1,4 @@
-//! Aligned tables.
+//! Aligned tables. Unlike a table library, this strips control characters, gives rows notes, and has two layouts.
 //!
 //! In a pipe, the widest column is shortened until the table fits [`WIDTH`] columns, and shortened cells end with `…`.
 //! On a terminal, nothing is shortened: see [`terminal`].

@@ -19,11 +19,12 @@
 //! | [`explain`] | why a task has an instance or not |
 //! | [`timers`] | which timers and scheduled runs are due |
 //! | [`outages`] | when the end of a device's or Vault's outage makes tasks run |
-//! | [`scheduler`], [`slots`] | which ready task starts, and where |
+//! | [`scheduler`], [`slots`] | which ready task starts, and where; the backoff between the attempts of a run |
 //! | [`tasks`] | owns these parts, with one read-only view and one handler per kind of input |
 //!
-//! Task definitions are in `definition`, and delegated runs are in `delegation`. This module neither writes the journal
-//! nor enforces the lease, which is checked where each side effect happens.
+//! Other modules own the rest of a task's data: `registry` its revisions, `rollout` its progress in a chain, and the
+//! coordinator's `LeaderState` its pending plan, waiting callers and Terraform state location. This module neither
+//! writes the journal nor enforces the lease, which is checked where each side effect happens.
 //!
 //! # Invariants
 //!
@@ -32,6 +33,15 @@
 //!   [`speculative`] plan.
 //! - After a trigger, a run starts with the latest inputs. Multiple triggers are coalesced into one run.
 //! - A canceled run is not retried by this leader or the next. Later triggers still run the task.
+//!
+//! # Cost per task
+//!
+//! A run, a source update or a changed definition does no work for unrelated tasks. The exceptions are:
+//!
+//! - Failovers, reloads, periodic checks, deployments, `task wait` and requests with a restricted token scan all tasks.
+//! - A run in a chain visits that chain's tasks. Redefining a task in a chain or pool recomputes all chains.
+//! - Adding the first user of a query may scan all watches, and removing the last one rebuilds them.
+//! - Each scheduling pass checks every task that reads outputs.
 
 mod accepted;
 mod applied;

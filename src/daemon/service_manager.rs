@@ -1,6 +1,7 @@
 //! Sends notifications to systemd (`sd_notify(3)`): ready, reloading, stopping, a status line, and watchdog pings.
 //!
-//! Runs do not inherit the socket variables ([`VARIABLES`]). The liveness check itself is in [`Watchdog`].
+//! Runs do not inherit the socket variables ([`VARIABLES`]), which `sd-notify` cannot remove in safe code. The liveness
+//! check itself is in [`Watchdog`].
 
 use std::ffi::OsStr;
 use std::io;

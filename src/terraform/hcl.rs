@@ -1,4 +1,4 @@
-//! Generates HCL 2 from a small tree.
+//! Generates HCL 2 from a small tree. The layout must match that of CTS and `terraform fmt`.
 //!
 //! Service names, tags, metadata and member names come from the network and can be hostile. Terraform must read a value
 //! with `${`, `%{`, a quote or a newline as the same value, never as an expression. So this module never joins pieces

@@ -7,7 +7,7 @@
 //! Nothing is therefore fetched for a branch that is not taken. Each run renders from scratch, and nothing is stored.
 //!
 //! `define` and the functions that list services, nodes and keys are not supported. The error for an unknown function
-//! lists the supported ones.
+//! lists the supported ones. A template library would not track which parts of the output are secret.
 
 mod evaluate;
 mod functions;

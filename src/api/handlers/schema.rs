@@ -1,7 +1,7 @@
 //! Checks requests against their schemas.
 //!
 //! The errors have the wording of CTS: clients look for `doesn't match schema`, the name of the field and the reason.
-//! Only the keywords that our own schemas use are implemented. The tests compare them with a complete validator.
+//! Only the keywords that our schemas use are implemented: `jsonschema` would add 27 crates. The tests compare both.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,6 @@
 //! Selects a request's proxy from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. Follows Go's rules, so the variables mean
-//! the same to Quorate, Terraform, and the Consul and Vault clients.
+//! the same to Quorate, Terraform, and the Consul and Vault clients. reqwest interprets `NO_PROXY` differently, and
+//! sends loopback requests to the proxy.
 //!
 //! Go ignores `ALL_PROXY`. Quorate uses it as the fallback for a scheme that has no proxy of its own.
 

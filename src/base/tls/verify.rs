@@ -1,5 +1,5 @@
 //! Verifies client and server certificates. Directly trusted certificates are checked first. The rest go to `webpki`,
-//! except for the kinds that it always rejects, which have their own check.
+//! except for the kinds that it always rejects but Go accepts, which have their own check.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Sends spans: one `POST` for a batch.
+//! Sends spans: one `POST` for a batch. The SDK's tracer cannot create spans after a run, with IDs derived from it.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The fields of OTLP's trace messages that the agent uses. Tests check them against the crate `opentelemetry-proto`.
+//! The fields of OTLP's trace messages that the agent uses. Tests check them against the crate `opentelemetry-proto`,
+//! which would add the whole SDK to the build.
 
 use prost::{Message, Oneof};
 

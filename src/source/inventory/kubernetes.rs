@@ -2,6 +2,8 @@
 //!
 //! A poll lists the objects, and its watch follows them from that resource version. Whenever a watch stops, the next
 //! poll relists and replaces all objects, so no deletion is missed after `410 Gone`, a restore or a stalled connection.
+//! For these few requests, the `kube` crate would add the types of the whole API, a second HTTP client without our
+//! proxy and TLS rules, and credential programs without a guardian.
 
 mod access;
 mod collection;

@@ -1,4 +1,5 @@
-//! Parses HCL 2, Terraform's language, in linear time.
+//! Parses HCL 2, Terraform's language, in linear time. hcl-edit takes quadratic time for large maps, and reads some
+//! heredocs and numbers differently from Terraform (`tests/terraform/dialects.rs`).
 //!
 //! The parser finds where each expression ends and what it refers to. Only plain literals get a value. Nothing is
 //! evaluated: all other expressions are passed to Terraform verbatim.

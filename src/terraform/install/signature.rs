@@ -2,7 +2,7 @@
 //!
 //! `aws-lc-rs` implements the cryptography. This module only extracts the integers from the OpenPGP packets (RFC 9580,
 //! sections 4.2, 5.2.3 and 5.5.2), and only in the format that HashiCorp uses: version 4, RSA, SHA-2. Everything else
-//! is rejected.
+//! is rejected. The `pgp` crate would pull in all of its ciphers for one RSA signature.
 //!
 //! `hashicorp.gpg` is the key `C874 011F 0AB4 0511 0D02 1055 3436 5D94 72D7 468F` from
 //! <https://www.hashicorp.com/.well-known/pgp-key.txt>, as written by `gpg --export`, with only the signing subkeys.
