@@ -86,17 +86,16 @@ use quorate_core::rules::{Rule, Rules};
 
 use self::scenario::Scenario;
 use self::world::run;
-use crate::leadership::{env_number, first_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed};
 use crate::recorded::{find_seed, find_violation};
 use crate::seeds::run_seeds;
+use crate::selection::is_selected;
 
 #[test]
 fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
     let from = first_seed();
     let (trace, keep_going) = (env_number("SIM_SEED").is_some(), env_number("SIM_KEEP_GOING").is_some());
-    for scenario in
-        Scenario::ALL.iter().filter(|scenario| requested_scenario().is_none_or(|name| name == scenario.name))
-    {
+    for scenario in Scenario::ALL.iter().filter(|scenario| is_selected(scenario.name)) {
         // A run with outages is several times as long as the others.
         let default_seeds = if scenario.has_outages() || scenario.has_blips() || scenario.has_pools() { 4 } else { 12 };
         let seeds = if trace { 1 } else { env_number("SIM_SEEDS").unwrap_or(default_seeds) };
@@ -131,6 +130,9 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
 /// This case is too rare to expect in every seed range.
 #[test]
 fn some_seed_covers_a_deployment_whose_plan_differs_from_its_preview() {
+    if !is_selected(Scenario::REVISIONS.name) {
+        return;
+    }
     let differs =
         |seed: &u64| run(&Scenario::REVISIONS, Rules::default(), *seed, false).stats.get("plans not as shown") > 0;
     assert!(find_seed("agent-revisions plans not as shown", 6_000, |mut seeds| seeds.find(differs)).is_some());
@@ -202,9 +204,7 @@ fn removing_any_agent_rule_breaks_an_invariant() {
         (Rule::RemovalsBackward, &Scenario::POOLS, &["order"]),
     ];
     let mut undetected = Vec::new();
-    for (rule, scenario, invariants) in
-        mutations.into_iter().filter(|it| requested_scenario().is_none_or(|name| name == it.1.name))
-    {
+    for (rule, scenario, invariants) in mutations.into_iter().filter(|(_, scenario, _)| is_selected(scenario.name)) {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
         let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), invariants, 12_000, run_without) else {
             undetected.push(rule);
@@ -215,6 +215,15 @@ fn removing_any_agent_rule_breaks_an_invariant() {
         assert_eq!(baseline.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
     }
     assert_eq!(undetected, [], "the rule is not in force, or no checker bites");
+}
+
+/// Asserts that some seed up to `max_seed` violates `invariant`, if the scenario is selected.
+fn assert_violates(scenario: &Scenario, disabled: Option<Rule>, defect: &str, invariant: &str, max_seed: u64) {
+    if is_selected(scenario.name) {
+        let run = |seed| run(scenario, disabled.map(Rules::without).unwrap_or_default(), seed, false);
+        let found = find_violation(scenario.name, defect, &[invariant], max_seed, run);
+        assert!(found.is_some(), "{defect}: {invariant} holds");
+    }
 }
 
 #[test]
@@ -234,12 +243,8 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
         (Scenario { mutate_task: |task| task.inputs.clear(), ..site }, None, "outputs"),
         (Scenario { mutate_task: devices::hide_instances_from_dns, ..site }, None, "wait"),
     ] {
-        let run = |seed| run(&scenario, rule.map(Rules::without).unwrap_or_default(), seed, false);
         let defect = rule.map_or_else(|| invariant.to_owned(), |rule| format!("{rule:?}"));
-        assert!(
-            find_violation(scenario.name, &defect, &[invariant], 300, run).is_some(),
-            "{defect}: {invariant} holds"
-        );
+        assert_violates(&scenario, rule, &defect, invariant, 300);
     }
 }
 
@@ -256,8 +261,7 @@ fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
         (Defect::NoTieIsBroken, Scenario::TIES, "broken route"),
     ] {
         let scenario = Scenario { defect: Some(defect), ..scenario };
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
+        assert_violates(&scenario, None, invariant, invariant, 1_000);
     }
 }
 
@@ -269,8 +273,7 @@ fn a_final_disk_error_or_an_unchecked_push_breaks_an_invariant() {
         (Defect::PushIsUnchecked, Scenario::PUSHES, "overwrite"),
     ] {
         let scenario = Scenario { defect: Some(defect), ..scenario };
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, invariant, &[invariant], 1_000, run).is_some(), "{invariant} holds");
+        assert_violates(&scenario, None, invariant, invariant, 1_000);
     }
 }
 
@@ -280,8 +283,7 @@ fn removing_guards_or_drift_checks_breaks_their_invariants() {
     // After a fault the task usually runs anyway, which also corrects the drift.
     let unchecked = Scenario { mutate_task: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
     for (scenario, invariant) in [(unguarded, "guard"), (unchecked, "drift")] {
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, invariant, &[invariant], 200, run).is_some(), "{invariant} holds");
+        assert_violates(&scenario, None, invariant, invariant, 200);
     }
 }
 
@@ -293,8 +295,7 @@ fn a_blocking_guard_no_guard_or_no_drift_correction_breaks_the_invariants_of_kep
         ("no guard", Scenario { mutate_task: |task| task.guards = Guards::default(), ..site }, "kept"),
         ("no drift", Scenario { mutate_task: |task| task.run.drift = None, ..site }, "live instances"),
     ] {
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
+        assert_violates(&scenario, None, defect, invariant, 200);
     }
 }
 
@@ -310,8 +311,7 @@ fn removing_retries_repeats_or_buffer_periods_breaks_the_unattended_invariants()
         ("no repeats", Scenario { mutate_task: |task| task.run.drift = None, ..site }, "catches up"),
         ("no buffer", Scenario { mutate_task: |task| task.buffer = None, ..site }, "early removal"),
     ] {
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, defect, &[invariant], 200, run).is_some(), "{defect}: {invariant} holds");
+        assert_violates(&scenario, None, defect, invariant, 200);
     }
 }
 
@@ -329,8 +329,7 @@ fn removing_the_check_the_default_backoff_or_drift_correction_breaks_the_time_li
     ];
     for (defect, mutate_task) in defects {
         let scenario = Scenario { mutate_task, ..Scenario::WAITS };
-        let run = |seed| run(&scenario, Rules::default(), seed, false);
-        assert!(find_violation(scenario.name, defect, &["catches up"], 200, run).is_some(), "{defect}: no violation");
+        assert_violates(&scenario, None, defect, "catches up", 200);
     }
 }
 
@@ -350,9 +349,7 @@ fn a_band_of_seeds_ends_each_file_rollout_with_the_expected_revision() {
     let mut failures = Vec::new();
     for seed in script_seeds(stories::ORDERS.len() as u64) {
         let all = stories::all(stories::ORDERS[usize::try_from(seed % 6).unwrap()]).into_iter();
-        for (name, steps, expected) in
-            all.filter(|(name, ..)| requested_scenario().is_none_or(|wanted| wanted == *name))
-        {
+        for (name, steps, expected) in all.filter(|(name, ..)| is_selected(name)) {
             let broken = stories::play(&steps, expected, Rules::default(), seed, trace).err();
             failures.extend(broken.map(|it| format!("{it}\n  replay: scripts/sim --scenario {name:?} --seed {seed}")));
         }
@@ -364,7 +361,7 @@ fn a_band_of_seeds_ends_each_file_rollout_with_the_expected_revision() {
 fn a_band_of_seeds_resolves_any_two_problems_with_the_suggested_commands() {
     use advice::{Problem, Wait};
     let name = Scenario::ADVICE.name;
-    if requested_scenario().is_some_and(|requested| requested != name) {
+    if !is_selected(name) {
         return;
     }
     let mut failures = Vec::new();
@@ -385,7 +382,7 @@ fn a_band_of_seeds_resolves_any_two_problems_with_the_suggested_commands() {
 #[test]
 fn a_band_of_seeds_can_rely_on_the_next_step() {
     let name = Scenario::ADVICE.name;
-    if requested_scenario().is_some_and(|requested| requested != name) {
+    if !is_selected(name) {
         return;
     }
     for seed in script_seeds(15) {

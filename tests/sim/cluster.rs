@@ -36,8 +36,9 @@ mod world;
 use quorate_core::cluster::leadership::Rules;
 
 use crate::leadership::stats::Stats;
-use crate::leadership::{env_number, first_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed};
 use crate::seeds::{Failure, run_seeds};
+use crate::selection::is_selected;
 use runner::run;
 use scenario::Scenario;
 
@@ -48,11 +49,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
 ];
 
 fn selected_scenarios() -> Vec<Scenario> {
-    let all = Scenario::all();
-    match requested_scenario() {
-        Some(name) => all.into_iter().filter(|s| s.name == name).collect(),
-        None => all,
-    }
+    Scenario::all().into_iter().filter(|scenario| is_selected(scenario.name)).collect()
 }
 
 #[test]

@@ -33,24 +33,16 @@ use scenario::Scenario;
 use stats::Stats;
 
 use crate::seeds::{Failure, run_seeds};
+use crate::selection::is_selected;
 
 #[expect(clippy::disallowed_methods, reason = "the simulator's switches come from scripts/sim")]
 pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Returns the requested scenario.
-#[expect(clippy::disallowed_methods, reason = "the simulator's switches come from scripts/sim")]
-pub(crate) fn requested_scenario() -> Option<String> {
-    std::env::var("SIM_SCENARIO").ok()
-}
-
 /// Returns the selected scenarios, or none if `SIM_SCENARIO` belongs to another simulator.
 fn selected_scenarios() -> Vec<Scenario> {
-    match requested_scenario() {
-        Some(name) => Scenario::by_name(&name).into_iter().collect(),
-        None => Scenario::all(),
-    }
+    Scenario::all().into_iter().filter(|scenario| is_selected(scenario.name)).collect()
 }
 
 /// Returns the start of a seed range. It is the same in every run, unless `scripts/sim` chooses another one.

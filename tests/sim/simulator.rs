@@ -16,6 +16,7 @@ mod many_keys;
 mod net;
 mod recorded;
 mod seeds;
+mod selection;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

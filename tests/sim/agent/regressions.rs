@@ -14,8 +14,8 @@ use super::scenario::{API_TASKS, MS, SECOND, SITE, Scenario, command, on_schedul
 use super::stories::NEVER;
 use super::world::{ProcessId, World, run};
 use crate::leadership::facts::Violation;
-use crate::leadership::requested_scenario;
 use crate::recorded::find_seed;
+use crate::selection::is_selected;
 
 struct Bug {
     /// The scenarios and seeds that found the bug.
@@ -254,7 +254,7 @@ fn some_seed_covers_each_regression_that_has_a_counter() {
     let mut unreached = Vec::new();
     for bug in BUGS {
         let Counter(name, counter) = bug.coverage else { continue };
-        if requested_scenario().is_some_and(|requested| requested != name) {
+        if !is_selected(name) {
             continue;
         }
         let reaches = |seed: &u64| {

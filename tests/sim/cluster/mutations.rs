@@ -5,6 +5,7 @@ use quorate_core::cluster::leadership::{Rule, Rules};
 use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario};
 use crate::recorded::find_violation;
+use crate::selection::is_selected;
 
 /// The number of seeds to try for each rule.
 const SEEDS: u64 = 3_000;
@@ -83,7 +84,8 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 #[test]
 fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
-    for Mutation { rule, scenario, breaks } in all() {
+    let chosen = all().into_iter().filter(|mutation| is_selected(mutation.scenario.name));
+    for Mutation { rule, scenario, breaks } in chosen {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
         let Some(found) = find_violation(scenario.name, &format!("{rule:?}"), breaks, SEEDS, run_without) else {
             println!("without {rule:?}: nothing in {SEEDS} runs of {}", scenario.name);

@@ -7,8 +7,9 @@ use quorate_core::cluster::leadership::Rules;
 use super::fleet::{CheckResult, Fleet, SETTLE, TEN_MINUTES};
 use super::scenario::{MS, SECOND};
 use crate::leadership::rng::Rng;
-use crate::leadership::{env_number, first_seed, requested_scenario};
+use crate::leadership::{env_number, first_seed};
 use crate::seeds::{Outcome, run_seeds};
+use crate::selection::is_selected;
 
 const NAME: &str = "cluster-rollout";
 
@@ -86,7 +87,7 @@ fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rn
 
 #[test]
 fn a_band_of_seeds_replaces_every_machine() {
-    if requested_scenario().is_some_and(|name| name != NAME) {
+    if !is_selected(NAME) {
         return;
     }
     let from = first_seed();

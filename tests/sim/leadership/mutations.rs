@@ -12,6 +12,7 @@ use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario, ViewAccuracy};
 use crate::recorded::find_violation;
 use crate::seeds::Failure;
+use crate::selection::is_selected;
 
 /// A disabled rule, its scenario, and the invariants that may be violated.
 struct Mutation {
@@ -202,9 +203,7 @@ fn all() -> Vec<Mutation> {
 #[test]
 fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
-    let requested = super::requested_scenario();
-    let chosen =
-        all().into_iter().filter(|mutation| requested.as_ref().is_none_or(|name| name == mutation.scenario.name));
+    let chosen = all().into_iter().filter(|mutation| is_selected(mutation.scenario.name));
     for Mutation { rule, scenario, invariants, max_seeds } in chosen {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
         let found = find_violation(scenario.name, &format!("{rule:?}"), invariants, max_seeds, run_without);
