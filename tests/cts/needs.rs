@@ -69,7 +69,13 @@ fn the_next_change_is_applied_when_one_agent_is_missing_any_dependency() {
     let name = |(need, role): &(Need, Role)| format!("{need:?}/{role:?}");
     let all = TABLE.iter().flat_map(|(need, _)| ROLES.map(|role| (*need, role)));
     let cells: Vec<_> = match std::env::var("TAKE_OVER_CELLS") {
-        Ok(words) => all.filter(|cell| words.split_whitespace().any(|word| name(cell).contains(word))).collect(),
+        Ok(words) => {
+            let names = all.clone().map(|cell| name(&cell)).collect::<Vec<_>>().join(" ");
+            for word in words.split_whitespace() {
+                assert!(names.contains(word), "{word:?} matches no cell; choose from: {names}");
+            }
+            all.filter(|cell| words.split_whitespace().any(|word| name(cell).contains(word))).collect()
+        }
         Err(_) => TABLE.to_vec(),
     };
     assert!(!cells.is_empty(), "TAKE_OVER_CELLS selects no cell");

@@ -102,7 +102,8 @@ fn every_model_keeps_every_invariant() {
             (config, Bounds { states, ..bounds })
         })
         .collect();
-    assert!(!chosen.is_empty(), "no model has that name");
+    let names: Vec<_> = models::all().iter().map(|config| config.name).chain([delegation::NAME]).collect();
+    assert!(!chosen.is_empty(), "no model has that name; choose from: {}", names.join(", "));
     let explore = |config, bounds| {
         if is_short_run() { explore_briefly(config, bounds, SHORT_STATES) } else { explore_with_retry(config, bounds) }
     };
