@@ -9,7 +9,6 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::failover_arguments::Arguments;
-use crate::rounds::{Fault, measure_round};
 use crate::support::report::{Report, Summary, round};
 use crate::support::site::BenchCluster;
 use crate::support::wait::sleep;
@@ -36,13 +35,13 @@ struct Outcomes {
 
 /// Prints the table of the profiles.
 pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
-    let rounds = arguments.rounds.div_ceil(3);
+    let rounds = arguments.rounds;
     println!("\nProfile trade-offs, N = {NODES}: seconds ({rounds} host failures, {TRIALS} pauses of each length)");
     println!("  {:<8} {:>8} {:>8}   longest pause in steps of {STEP:?} with:", "profile", "median", "worst");
     println!("  {:<8} {:>8} {:>8}   {:>16} {:>20}", "", "", "", "no effect", "no failover");
     for (profile, floor) in PROFILES {
         let mut site = BenchCluster::bootstrap(NODES, profile);
-        let times: Vec<Duration> = (0..rounds).map(|_| measure_round(&mut site, Fault::Host)).collect();
+        let times: Vec<Duration> = (0..rounds).map(|_| site.measure_failover()).collect();
         let Summary { median, worst, .. } = Summary::of(&times);
         let mut tried = Vec::new();
         let (mut unnoticed, mut tolerated) = (Duration::ZERO, Duration::ZERO);

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::failover_arguments::{Arguments, Part};
 use crate::support::net;
 use crate::support::report::{Report, load};
-use crate::{curve, disturb, idle, rounds};
+use crate::{curve, idle};
 
 /// Measures and prints.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
@@ -13,14 +13,10 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         eprintln!("scripts/bench/failover cannot create a network namespace for each agent: {what}");
         return ExitCode::from(2);
     }
-    let mut arguments = Arguments {
-        only: arguments.only.clone(),
-        nodes: arguments.nodes.clone(),
-        profile: arguments.profile.clone(),
-        ..*arguments
-    };
+    let mut arguments = Arguments { only: arguments.only.clone(), profile: arguments.profile.clone(), ..*arguments };
     if arguments.quick {
-        (arguments.rounds, arguments.minutes, arguments.seconds) = (5, 0.5, 15.0);
+        arguments.rounds = 2;
+        arguments.seconds = 15.0;
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     println!("{cores} cores, load average {} at the start; profile {}", load(), arguments.profile);
@@ -28,9 +24,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     for part in Part::ALL.into_iter().filter(|part| arguments.only.contains(part)) {
         match part {
             Part::Idle => idle::run(&arguments, &mut report),
-            Part::Rounds => rounds::run(&arguments, &mut report),
             Part::Curve => curve::run(&arguments, &mut report),
-            Part::False => disturb::run(&arguments, &mut report),
         }
     }
     report.print();

@@ -2,31 +2,25 @@
 
 use clap::{Args, ValueEnum};
 
-/// Failover time, spurious failovers, the trade-off between them, and idle resource usage
+/// The failover time and the tolerated pauses of each profile, and idle resource usage
 ///
 /// Each agent has its own network namespace on a bridge (needs root, iproute2, nftables). Prints tables, then JSON
-/// lines. Takes about 50 minutes with the defaults, and about 6 with --quick.
+/// lines.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     /// Parts to measure
     #[arg(long, value_delimiter = ',', default_values_t = Part::ALL.to_vec(), value_enum)]
     pub(crate) only: Vec<Part>,
-    /// Cluster sizes
-    #[arg(long, value_delimiter = ',', default_values_t = [3, 5, 7])]
-    pub(crate) nodes: Vec<usize>,
-    /// Rounds of each kind of failure
-    #[arg(long, default_value_t = 30)]
+    /// Host failures per profile
+    #[arg(long, default_value_t = 10)]
     pub(crate) rounds: usize,
-    /// How long to watch for spurious failovers, per disturbance
-    #[arg(long, default_value_t = 10.0)]
-    pub(crate) minutes: f64,
     /// How long to watch idle agents
     #[arg(long, default_value_t = 60.0)]
     pub(crate) seconds: f64,
-    /// gossip { profile } of everything but the trade-off
+    /// gossip { profile } of the idle agents
     #[arg(long, default_value = "lan")]
     pub(crate) profile: String,
-    /// 5 rounds, half a minute, 15 seconds
+    /// 2 rounds, 15 seconds
     #[arg(long)]
     pub(crate) quick: bool,
 }
@@ -34,10 +28,6 @@ pub(crate) struct Arguments {
 /// A part of the benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
-    /// Time to the next leader's first run: SIGKILL, dead host, SIGTERM, cut network
-    Rounds,
-    /// Spurious failovers under packet loss and CPU saturation
-    False,
     /// Median failover time versus the longest tolerated pause, per profile
     Curve,
     /// CPU, memory and traffic per agent in a three-agent cluster
@@ -45,7 +35,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 4] = [Self::Idle, Self::Rounds, Self::Curve, Self::False];
+    pub(crate) const ALL: [Self; 2] = [Self::Idle, Self::Curve];
 }
 
 impl std::fmt::Display for Part {

@@ -1,5 +1,4 @@
 //! Measures the speed and footprint of the real binary: `scripts/bench/failover` and `scripts/bench/kills`.
-//! Also measures the cost of delegation: `scripts/bench/share`.
 //!
 //! The benchmarks have no assertions. The results depend on the machine and its load, so each JSON line includes the
 //! load average, and figures that are compared come from the same run.
@@ -15,15 +14,11 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-#[expect(clippy::disallowed_methods, reason = "it measures time")]
-mod assign;
 mod curve;
-mod disturb;
 mod failover;
 mod failover_arguments;
 mod idle;
 mod kills;
-mod rounds;
 mod support;
 
 /// Measures the release build of quorate. Run it with scripts/bench/failover or scripts/bench/kills.
@@ -36,8 +31,6 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
-    /// The leader's cost of assigning runs to members
-    Assign(assign::Arguments),
     Failover(failover_arguments::Arguments),
     Kills(kills::Arguments),
 }
@@ -45,28 +38,20 @@ enum Benchmark {
 fn main() -> ExitCode {
     // Cargo adds the argument `--bench`.
     let argv: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
-    match argv.get(1).map(String::as_str) {
-        Some("mark") => {
-            #[expect(clippy::disallowed_methods, reason = "this is the task; the agent tells it the epoch so")]
-            let epoch = std::env::var("QUORATE_EPOCH").unwrap_or_default();
-            return match support::run_starts::append(&argv[2..], &epoch) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(error) => {
-                    eprintln!("cannot record the run start: {error}");
-                    ExitCode::FAILURE
-                }
-            };
-        }
-        Some("spin") => disturb::spin(),
-        _ => {}
+    if argv.get(1).is_some_and(|word| word == "mark") {
+        #[expect(clippy::disallowed_methods, reason = "this is the task; the agent tells it the epoch so")]
+        let epoch = std::env::var("QUORATE_EPOCH").unwrap_or_default();
+        return match support::run_starts::append(&argv[2..], &epoch) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("cannot record the run start: {error}");
+                ExitCode::FAILURE
+            }
+        };
     }
     let arguments = Arguments::parse_from(argv);
     support::wait::install_signal_handlers();
     match arguments.what {
-        Benchmark::Assign(arguments) => {
-            assign::run(&arguments);
-            ExitCode::SUCCESS
-        }
         Benchmark::Failover(arguments) => failover::run(&arguments),
         Benchmark::Kills(arguments) => kills::run(&arguments),
     }

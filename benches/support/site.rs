@@ -8,7 +8,6 @@ use test_support::SiteConfig;
 use test_support::net::Net;
 
 use super::agent::MeasuredAgent;
-use super::net::FaultyNetwork;
 use super::run_starts::{self, RunStart, now};
 use super::wait::{random, until};
 
@@ -16,7 +15,7 @@ use super::wait::{random, until};
 #[derive(Debug)]
 pub(crate) struct BenchCluster {
     agents: Vec<MeasuredAgent>,
-    pub(crate) net: FaultyNetwork,
+    _net: Net,
     dir: tempfile::TempDir,
 }
 
@@ -45,7 +44,7 @@ impl BenchCluster {
     /// Starts `nodes` initial voters together and waits until all follow one leader.
     pub(crate) fn bootstrap(nodes: usize, profile: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir().expect("make a directory");
-        let net = FaultyNetwork::new(nodes);
+        let net = Net::new(nodes);
         // Leadership must not return to a lower ID during a measurement.
         let config = SiteConfig::new("bench", nodes, profile, "1h");
         let join: Vec<String> = (0..nodes).map(|number| Net::gossip(number).to_string()).collect();
@@ -55,7 +54,7 @@ impl BenchCluster {
             MeasuredAgent::new(&format!("a{}", number + 1), dir.path(), Net::gossip(number), http, namespace)
         };
         let agents = (0..nodes).map(agent).collect();
-        let mut site = Self { agents, net, dir };
+        let mut site = Self { agents, _net: net, dir };
         for agent in &mut site.agents {
             agent.configure(&config, &join, &record_path(site.dir.path()));
             agent.start();
@@ -69,7 +68,7 @@ impl BenchCluster {
     }
 
     /// Returns every run of the task so far: one per leadership term.
-    pub(crate) fn run_starts(&self) -> Vec<RunStart> {
+    fn run_starts(&self) -> Vec<RunStart> {
         run_starts::read(&record_path(self.dir.path()))
     }
 
@@ -107,25 +106,22 @@ impl BenchCluster {
         views.iter().all(agrees).then_some(StableCluster { leader, epoch: first.epoch })
     }
 
-    /// Injects a fault on the leader at a random moment. Returns the time until the next leader's first run started.
-    pub(crate) fn measure_failover(&mut self, inject_fault: impl FnOnce(&mut Self, usize)) -> Duration {
+    /// Kills the leader and its guardian at a random moment, and restarts it after the failover. Returns the time until
+    /// the next leader's first run started.
+    pub(crate) fn measure_failover(&mut self) -> Duration {
         let before = self.wait_until_stable();
         super::wait::sleep(random(Duration::from_secs(1)));
         self[before.leader].pids();
         let injected_at = now();
-        inject_fault(self, before.leader);
+        self[before.leader].kill_with_guardian();
         let id = self[before.leader].id.clone();
         let mut next = None;
         until("the next leader runs its task", Duration::from_millis(2), || {
             next = self.run_starts().into_iter().find(|mark| mark.epoch > before.epoch && mark.agent != id);
             next.is_some()
         });
+        self[before.leader].restart_after_exit();
         next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(injected_at))
-    }
-
-    /// The sum of a counter over all agents.
-    pub(crate) fn counter(&self, name: &str) -> f64 {
-        self.agents.iter().map(|agent| agent.counter(name, "")).sum()
     }
 }
 
