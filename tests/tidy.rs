@@ -359,11 +359,7 @@ fn the_tests_that_may_be_skipped_exist() {
 
 #[test]
 fn the_tests_of_the_long_tier_exist() {
-    let is_valid = |line: &&str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [binary, "*", count] => test_exists(binary, "*") && count.parse::<u32>().is_ok(),
-        [binary, pattern] => pattern != "*" && test_exists(binary, pattern),
-        _ => false,
-    };
+    let is_valid = |line: &&str| line.split_once(' ').is_some_and(|(binary, pattern)| test_exists(binary, pattern));
     let lines = include_str!("long.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let wrong: Vec<_> = lines.filter(|line| !is_valid(line)).collect();
     assert!(wrong.is_empty(), "these lines of tests/long.txt are malformed or match no test: {wrong:#?}");

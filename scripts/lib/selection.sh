@@ -17,15 +17,15 @@ tests_that_need() {
     awk -v needs=" $* " '/^[^#]/ && index(needs, " " $1 " ") { print $2, $3 }' tests/needs.txt | to_filter
 }
 
-# Prints each test binary that only the long tier builds, with its number of tests.
+# Prints each test binary that only the long tier builds.
 long_binaries() {
-    awk '/^[^#]/ && $2 == "*" { print $1, $3 }' tests/long.txt
+    awk '/^[^#]/ && $2 == "*" { print $1 }' tests/long.txt
 }
 
 # Prints Cargo's arguments for the integration test binaries of the first tier.
 first_tier_targets() {
     cargo metadata --no-deps --format-version 1 | grep -o '"kind":\["test"\][^}]*' | grep -o '"name":"[^"]*' | cut -d '"' -f 4 |
-        grep -vxFf <(long_binaries | cut -d ' ' -f 1) | sed 's/^/--test=/'
+        grep -vxFf <(long_binaries) | sed 's/^/--test=/'
 }
 
 # Succeeds if a test of the first tier has this need.
