@@ -65,6 +65,11 @@ pub fn inventory_problems(inventory: &quorate_source::inventory::Settings, path:
 }
 
 impl StartError {
+    /// Returns the process ID of the agent that has locked the data directory.
+    pub fn running_agent(&self) -> Option<u32> {
+        if let Self::Store { source: OpenError::InUse { pid, .. }, .. } = self { *pid } else { None }
+    }
+
     /// Whether another process, possibly a running instance of this agent, is using the resource.
     pub fn is_in_use(&self) -> bool {
         match self {

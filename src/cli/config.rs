@@ -17,6 +17,7 @@ use super::config_args::ConfigArgs;
 use super::env::Environment;
 use super::exit::Exit;
 use super::output::{Failure, print_stdout};
+use super::view::View;
 
 /// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
@@ -87,9 +88,10 @@ fn check(args: &CheckArgs) -> ExitCode {
     let is_terraform_missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);
     let print_result = if args.json {
         print_stdout(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
+    } else if let View { is_terminal: true, has_color, width, .. } = View::detect() {
+        print_stdout(&check.render_for_terminal(has_color, width))
     } else {
-        let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        print_stdout(&check.render(is_terminal, REPORT_WIDTH))
+        print_stdout(&check.render(false, REPORT_WIDTH))
     };
     match print_result {
         Err(failure) => {

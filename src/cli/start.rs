@@ -7,13 +7,13 @@ use clap::{ArgAction, Args};
 use quorate_agent::settings::Mode;
 use quorate_base::journal::Priority;
 use quorate_cluster::collections::Collect as _;
-use quorate_config::REPORT_WIDTH;
 use quorate_daemon::{LaunchError, Results};
 
 use super::config_args::ConfigArgs;
 use super::confirm::indented;
 use super::exit::Exit;
 use super::output::{format_error, print_startup, print_stderr, print_stdout};
+use super::view::View;
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -75,7 +75,8 @@ pub fn run(args: &StartArgs) -> ExitCode {
             exit
         }
         Err(LaunchError::Configuration(report)) => {
-            print_startup(Priority::Error, &report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
+            let view = if std::io::stderr().is_terminal() { View::detect() } else { View::PIPED };
+            print_startup(Priority::Error, &report.render(view.has_color, view.width));
             if args.config.files.is_empty() { Exit::MissingArgument } else { Exit::Config }
         }
         Err(LaunchError::Mode(reason)) => {

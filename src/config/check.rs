@@ -8,7 +8,7 @@ use serde::Serialize;
 
 pub use self::rollout::{BlocksSummary, RolloutSummary};
 pub use self::summary::{ClusterSummary, Summary, TaskSummary};
-use super::diagnostic::{Diagnostic, Report};
+use super::diagnostic::{Diagnostic, Report, wrapping};
 use super::settings::Settings;
 
 /// The result of a check. Use [`Check::render`] for human-readable output and serde for JSON.
@@ -62,6 +62,9 @@ pub struct Finding {
     pub column: Option<usize>,
     /// Whether the finding is about a deprecated form that still works.
     pub deprecated: bool,
+    /// Whether this is a difference from CTS that nearly every configuration has. Only JSON lists these one by one.
+    #[serde(skip)]
+    pub is_default: bool,
     /// Whether the finding makes a task's runs fail on this machine.
     #[serde(skip)]
     pub fails_task: bool,
@@ -78,6 +81,7 @@ impl From<&Diagnostic> for Finding {
             line: location.map(|(_, line, _)| line),
             column: location.map(|(.., column)| column),
             deprecated: diagnostic.is_deprecated,
+            is_default: false,
             fails_task: false,
         }
     }
@@ -110,19 +114,39 @@ impl Check {
         self
     }
 
-    pub(super) fn with_differences(self, differences: &[Diagnostic]) -> Self {
-        Self { differences: differences.iter().map(Finding::from).collect(), ..self }
+    pub(super) fn with_differences(self, differences: Vec<Finding>) -> Self {
+        Self { differences, ..self }
     }
 
-    /// Renders the findings with their text underlined, lists of deprecated keys and differences from CTS, then the
-    /// summary.
+    /// Renders the findings, and then the summary, whose lines stay whole for scripts.
     pub fn render(&self, color: bool, width: usize) -> String {
+        self.render_findings(color, width) + &self.render_summary()
+    }
+
+    /// Like [`Self::render`], but also wraps the summary.
+    pub fn render_for_terminal(&self, color: bool, width: usize) -> String {
+        let summary = textwrap::fill(&self.render_summary(), wrapping(width).subsequent_indent("           "));
+        self.render_findings(color, width) + &summary
+    }
+
+    /// Renders the diagnostics with their text underlined, and lists of the other findings.
+    fn render_findings(&self, color: bool, width: usize) -> String {
         let detailed = self.raw_diagnostics.iter().filter(|diagnostic| !diagnostic.is_deprecated);
         let mut out: String = detailed.map(|diagnostic| diagnostic.render(color, width) + "\n").collect();
         let deprecations = self.diagnostics.iter().filter(|finding| finding.deprecated).collect();
         write_findings(&mut out, "deprecated in CTS, still supported", NO_LOCATION, deprecations, width);
-        write_findings(&mut out, "different from CTS", NO_LOCATION, self.differences.iter().collect(), width);
+        let (defaults, differences): (Vec<_>, _) = self.differences.iter().partition(|finding| finding.is_default);
+        write_findings(&mut out, "different from CTS", NO_LOCATION, differences, width);
+        if !defaults.is_empty() {
+            out +=
+                &(wrap_text("Some defaults differ from CTS: see docs/cts-differences.md#defaults", "", width) + "\n");
+        }
         write_findings(&mut out, "on this machine", "", self.machine.iter().collect(), width);
+        out
+    }
+
+    fn render_summary(&self) -> String {
+        let mut out = String::new();
         let count = |severity| self.diagnostics.iter().filter(|finding| finding.severity == severity).count();
         let plural = |n: usize, word: &str| format!("{n} {word}{}", if n == 1 { "" } else { "s" });
         match &self.summary {
@@ -185,23 +209,6 @@ fn write_findings(out: &mut String, title: &str, no_location: &str, findings: Ve
 
 /// Wraps text to lines of at most `width` columns, each after `indent`.
 fn wrap_text(text: &str, indent: &str, width: usize) -> String {
-    let mut out = String::new();
-    let mut column = 0;
-    for word in plain_text::escape_multiline(text).split_whitespace() {
-        let length = word.chars().count();
-        if column > 0 && column + 1 + length > width {
-            out.push('\n');
-            column = 0;
-        }
-        if column == 0 {
-            out.push_str(indent);
-            column = indent.len();
-        } else {
-            out.push(' ');
-            column += 1;
-        }
-        out.push_str(word);
-        column += length;
-    }
-    out + "\n"
+    let line = plain_text::escape_multiline(text).split_whitespace().collect::<Vec<_>>().join(" ");
+    textwrap::fill(&line, wrapping(width).initial_indent(indent).subsequent_indent(indent)) + "\n"
 }

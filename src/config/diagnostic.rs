@@ -11,6 +11,7 @@ use miette::{
 use quorate_base::plain_text;
 use quorate_cluster::collections::Sort as _;
 use quorate_core::task::TaskName;
+use textwrap::{Options, WordSeparator, WordSplitter};
 
 use super::span::{SourceFile, Span};
 
@@ -152,7 +153,13 @@ impl Diagnostic {
     /// Renders the diagnostic with its source underlined, at most `width` columns wide. `color` enables ANSI colors.
     pub fn render(&self, color: bool, width: usize) -> String {
         let theme = if color { GraphicalTheme::unicode() } else { GraphicalTheme::unicode_nocolor() };
-        let handler = GraphicalReportHandler::new_themed(theme).with_links(false).with_width(width);
+        let Options { break_words, word_separator, word_splitter, .. } = wrapping(width);
+        let handler = GraphicalReportHandler::new_themed(theme)
+            .with_links(false)
+            .with_width(width)
+            .with_break_words(break_words)
+            .with_word_separator(word_separator)
+            .with_word_splitter(word_splitter);
         let mut out = String::new();
         match handler.render_report(&mut out, &MietteDiagnostic::new(self)) {
             Ok(()) => out,
@@ -160,6 +167,12 @@ impl Diagnostic {
             Err(fmt::Error) => format!("{}\n", self.message),
         }
     }
+}
+
+/// Breaks lines only at spaces, so that flags, addresses and paths can be copied.
+pub(super) fn wrapping(width: usize) -> Options<'static> {
+    let options = Options::new(width).break_words(false);
+    options.word_separator(WordSeparator::AsciiSpace).word_splitter(WordSplitter::NoHyphenation)
 }
 
 impl fmt::Display for Diagnostic {

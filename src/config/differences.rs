@@ -6,6 +6,7 @@
 use quorate_core::definition::cron::weekdays_that_cts_misreads;
 use quorate_core::definition::spec::{Condition, ModuleInput, Services, Work};
 
+use super::check::Finding;
 use super::diagnostic::Diagnostic;
 use super::raw::RawRoot;
 use super::read::Spanned;
@@ -14,7 +15,7 @@ use super::settings::{HTTP_ADDR, Settings};
 use super::span::Span;
 
 /// Returns a note for each difference from CTS that affects this configuration, grouped by topic.
-pub(super) fn find_all(raw: &RawRoot, settings: &Settings, config_context: &ConfigContext<'_>) -> Vec<Diagnostic> {
+pub(super) fn find_all(raw: &RawRoot, settings: &Settings, config_context: &ConfigContext<'_>) -> Vec<Finding> {
     let mut notes = Vec::new();
     check_api(raw, settings, &mut notes);
     check_paths(raw, settings, config_context, &mut notes);
@@ -26,12 +27,12 @@ pub(super) fn find_all(raw: &RawRoot, settings: &Settings, config_context: &Conf
 }
 
 /// Creates a note that explains a difference from CTS and how to get the CTS behavior.
-fn difference_note(location: Option<&Span>, message: impl Into<String>, help: impl Into<String>) -> Diagnostic {
+fn difference_note(location: Option<&Span>, message: impl Into<String>, help: impl Into<String>) -> Finding {
     let note = Diagnostic::note(message).help(help);
-    match location {
+    Finding::from(&match location {
         Some(span) => note.at(span, ""),
         None => note,
-    }
+    })
 }
 
 /// Whether a task runs Terraform. Configurations without one do not come from CTS.
@@ -39,7 +40,7 @@ fn has_module_tasks(settings: &Settings) -> bool {
     settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)))
 }
 
-fn check_api(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
+fn check_api(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Finding>) {
     let Some(addr) = settings.api.addr.tcp() else { return };
     if raw.http_addr.is_none() && addr.ip() == HTTP_ADDR.ip() {
         let message = format!(
@@ -50,17 +51,19 @@ fn check_api(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
              verify_incoming, or `access`",
             addr.port()
         );
-        notes.push(difference_note(raw.port.as_ref().map(|port| &port.key), message, help));
+        let location = raw.port.as_ref().map(|port| &port.key);
+        notes.push(Finding { is_default: true, ..difference_note(location, message, help) });
     }
 }
 
-fn check_paths(raw: &RawRoot, settings: &Settings, config_context: &ConfigContext<'_>, notes: &mut Vec<Diagnostic>) {
+fn check_paths(raw: &RawRoot, settings: &Settings, config_context: &ConfigContext<'_>, notes: &mut Vec<Finding>) {
     if raw.data_dir.is_none() {
         let message = format!(
             "tasks, events and votes are stored in {}: CTS does not persist events or runtime changes",
             settings.data_dir.display()
         );
-        notes.push(difference_note(None, message, "put data_dir on persistent storage"));
+        notes
+            .push(Finding { is_default: true, ..difference_note(None, message, "put data_dir on persistent storage") });
     }
     if settings.terraform.path.is_none() && has_module_tasks(settings) && config_context.cwd.join("terraform").is_file()
     {
@@ -70,7 +73,7 @@ fn check_paths(raw: &RawRoot, settings: &Settings, config_context: &ConfigContex
     }
 }
 
-fn check_buffer_period(raw: &RawRoot, notes: &mut Vec<Diagnostic>) {
+fn check_buffer_period(raw: &RawRoot, notes: &mut Vec<Finding>) {
     let Some(Spanned { value: buffer, .. }) = &raw.buffer_period else { return };
     if let (Some(min), None) = (&buffer.min, &buffer.max) {
         let message = "`max` is four times `min`, as CTS documents it: CTS itself uses 20 s";
@@ -78,7 +81,7 @@ fn check_buffer_period(raw: &RawRoot, notes: &mut Vec<Diagnostic>) {
     }
 }
 
-fn check_state_storage(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
+fn check_state_storage(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Finding>) {
     if settings.terraform.backend.is_some() || !has_module_tasks(settings) {
         return;
     }
@@ -91,7 +94,7 @@ fn check_state_storage(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagn
     }
 }
 
-fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
+fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Finding>) {
     let location = raw.consul.as_ref().map(|consul| &consul.key);
     if settings.sources.consul.is_none() && !has_module_tasks(settings) {
         return;
@@ -104,10 +107,11 @@ fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>)
     }
     let message = "the agent keeps retrying while Consul is unavailable, at startup or later: CTS exits, or stops \
                    watching after about ten minutes";
-    notes.push(difference_note(location, message, "monitor /v1/attention or `quorate status` instead of the process"));
+    let help = "monitor /v1/attention or `quorate status` instead of the process";
+    notes.push(Finding { is_default: true, ..difference_note(location, message, help) });
 }
 
-fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
+fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Finding>) {
     let task_spans: Vec<&Span> = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|block| &block.key).collect();
     for (i, task) in settings.tasks.iter().enumerate() {
         let location = task_spans.get(i).copied();

@@ -144,7 +144,7 @@ pub fn check(
     let (loaded, raw) = read(sources, overrides, &config_context);
     let differences =
         loaded.as_ref().map(|settings| differences::find_all(&raw, settings, &config_context)).unwrap_or_default();
-    Check::new(&loaded).with_differences(&differences)
+    Check::new(&loaded).with_differences(differences)
 }
 
 fn no_files_error(sources: &[PathBuf]) -> Diagnostic {

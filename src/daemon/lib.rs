@@ -10,6 +10,7 @@ pub mod env;
 pub mod exit;
 mod image_volume;
 pub mod inventories;
+pub mod listeners;
 mod objects;
 pub mod preflight;
 mod providers;
@@ -264,7 +265,7 @@ async fn serve(
     }
     tracing::info!(
         address = %server.addr(), tls = http.tls.is_some(),
-        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::describe_authentication(&config, &http)
+        "the HTTP API listens{}", credentials::describe_authentication(&config, &http)
     );
     if http.insecure {
         tracing::warn!(
@@ -341,7 +342,7 @@ fn start_state_listener(
 fn log_startup(settings: &quorate_config::Settings) {
     tracing::info!(version = env!("CARGO_PKG_VERSION"), id = %settings.id, tasks = settings.tasks.len(), "quorate");
     let Some(ha) = &settings.cluster else {
-        tracing::info!("no gossip block: running as a single agent, which is always the leader");
+        tracing::info!("running as a single agent, which is always the leader");
         return;
     };
     let timing = &ha.cluster.timing;

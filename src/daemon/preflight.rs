@@ -1,8 +1,7 @@
 //! Checks whether this machine can run an agent with a valid configuration, for `start` and `config check`.
 //!
 //! The checks create nothing and contact no server: they read files and try to listen on addresses. A problem that
-//! exists only while another process runs is a note, because that process may be this agent; everything else is an
-//! error.
+//! exists only while another process runs is a note; everything else is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -27,6 +26,7 @@ use quorate_terraform::template::{self, Lookup, RunTemplates};
 use quorate_terraform::{handler, module_syntax, module_variables, unlisted_providers, workspace};
 
 use super::exit::Exit;
+use super::listeners;
 use super::start_problem::{Impact, StartProblem, format_error_chain};
 
 /// The resources that the agent will use at startup.
@@ -47,15 +47,30 @@ pub fn start_problems(
 ) -> Vec<StartProblem> {
     let mut problems = Vec::from_iter(quorate_base::clock::local_zone().problem.map(StartProblem::warning));
     let mut add = |outcome: Result<(), StartProblem>| problems.extend(outcome.err());
-    if resources.data_dir {
-        add(check::data_dir(&settings.data_dir, &settings.id).map_err(|error| StartProblem::from_start_error(&error)));
+    let mut agent_pid = None;
+    if resources.data_dir
+        && let Err(error) = check::data_dir(&settings.data_dir, &settings.id)
+    {
+        agent_pid = error.running_agent();
+        add(Err(if error.is_in_use() {
+            let process = agent_pid.map(|pid| format!(" (process ID {pid})")).unwrap_or_default();
+            StartProblem { text: format!("an agent is running with this data_dir{process}"), impact: Impact::InUse }
+        } else {
+            StartProblem::from_start_error(&error)
+        }));
     }
+    // A restart frees the addresses of the running agent.
+    let unless_own = |addr: &Addr, problem: StartProblem| match (problem.impact, agent_pid) {
+        (Impact::InUse, Some(pid)) if listeners::is_used_only_by(addr, pid) => Ok(()),
+        _ => Err(problem),
+    };
     if resources.listeners {
-        add(check_api_address(settings));
+        add(check_api_address(settings).or_else(|problem| unless_own(&settings.api.addr, problem)));
         add(check_admin_socket(settings));
         if let Some(ha) = &settings.cluster {
             add(check_port_conflict(&settings.api.addr, ha.bind));
-            add(check::network(ha.bind, ha.advertise).map_err(|error| StartProblem::from_start_error(&error)));
+            add(check::network(ha.bind, ha.advertise)
+                .or_else(|error| unless_own(&Addr::Tcp(ha.bind), StartProblem::from_start_error(&error))));
         }
     }
     if let Some(audit) = settings.api.audit.as_ref().filter(|_| resources.listeners) {
@@ -240,12 +255,8 @@ fn check_admin_socket(settings: &Settings) -> Result<(), StartProblem> {
 
 /// Checks that the API and gossip do not use the same TCP port.
 fn check_port_conflict(api: &Addr, gossip: SocketAddr) -> Result<(), StartProblem> {
-    let covers = |listener: SocketAddr, other: SocketAddr| {
-        listener.ip() == other.ip() || listener.ip().is_unspecified() && (listener.is_ipv6() || other.is_ipv4())
-    };
-    let collides = |api: &SocketAddr| {
-        api.port() == gossip.port() && api.port() != 0 && (covers(*api, gossip) || covers(gossip, *api))
-    };
+    let collides =
+        |api: &SocketAddr| api.port() == gossip.port() && api.port() != 0 && listeners::overlap(api.ip(), gossip.ip());
     api.tcp().filter(collides).map_or(Ok(()), |api| {
         Err(StartProblem::error(format!(
             "the API (http_addr {api}) and gossip (bind {gossip}) have the same port: give each its own, such as 8558 and 8559"

@@ -56,6 +56,7 @@ impl StartProblem {
             line: None,
             column: None,
             deprecated: false,
+            is_default: false,
             fails_task: matches!(self.impact, Impact::TaskFails),
         }
     }

@@ -127,7 +127,7 @@ cluster  edge, gossip on 127.0.0.1:8559 (not encrypted)
          bootstraps with 3 agents, joins 127.0.0.1:8559, 127.0.0.1:8569, 127.0.0.1:8579
          leader election requires a quorum: survives the loss of 1 of the initial voters
          tasks, events and Terraform state are on the disk of each agent, in plain text (see at_rest)
-         profile lan: a failure is detected after about 1.05s, lease 840ms, settle 10s
+         profile lan: lease 840ms, settle 10s
 tasks    render-haproxy  members change      /opt/render --out x
          nightly         schedule 0 3 * * *  /opt/backup (disabled)
                          in Asia/Tokyo
@@ -139,6 +139,7 @@ The configuration is valid, with 1 warning.
     let json = serde_json::to_value(&check).expect("JSON");
     assert_eq!(json["ok"], true);
     assert_eq!(json["summary"]["cluster"]["expect"], 3);
+    assert_eq!(json["summary"]["cluster"]["detection"], "1.05s");
     assert_eq!(json["diagnostics"][0]["line"], 14);
 
     let bad = serde_json::to_value(Check::new(&text("a.hcl", "prot = 1"))).expect("JSON");

@@ -147,12 +147,13 @@ high_availability {
     assert_eq!(state.severity, "note");
     let shown = check.render(false, 100);
     let expected = "different from CTS
-  a.hcl:1:1
-      the API listens on 127.0.0.1:8558 only: CTS listens on all interfaces, where any client can
-      control every task
-      -> to match CTS, set http_addr = \"0.0.0.0:8558\" with insecure = true; prefer `tls` with
+  a.hcl:3:3
+      `max` is four times `min`, as CTS documents it: CTS itself uses 20 s
+      -> to match CTS, set max = \"20s\"
+  a.hcl:8:1
 ";
     assert!(shown.contains(expected), "{shown}");
+    assert_eq!(shown.matches("Some defaults differ from CTS: see docs/cts-differences.md").count(), 1, "{shown}");
     assert!(shown.lines().all(|line| line.chars().count() <= 110), "{shown}");
 }
 

@@ -1,6 +1,9 @@
 //! `quorate config check` as an operator runs it: what it finds on the machine, and its exit code.
 
-use test_support::Sandbox;
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::net::UnixListener;
+
+use test_support::{Sandbox, free_port};
 
 use super::support::script;
 
@@ -215,10 +218,38 @@ fn config_check_succeeds_while_the_agent_is_running() {
     let out = sandbox.run(&["config", "check", "-config-file", "same.hcl"]);
     let said = String::from_utf8_lossy(&out.stdout);
     assert!(out.status.success(), "{said}");
-    // Where a line breaks depends on the length of the path.
-    let words: Vec<&str> = said.split_whitespace().collect();
-    assert!(said.contains("on this machine\n  note\n") && words.join(" ").contains("is in use by"), "{said}");
-    assert!(words.join(" ").contains(&format!("listen for HTTP on {}", agent.addr)), "{said}");
+    let note = format!("an agent is running with this data_dir (process ID {})", agent.pid());
+    assert!(said.contains(&format!("on this machine\n  note\n      {note}\n\n")), "{said}");
+}
+
+#[test]
+fn beside_a_running_agent_only_the_addresses_of_other_programs_are_reported() {
+    let sandbox = Sandbox::new();
+    let gossip = |addr: &str| format!("high_availability {{ cluster {{ gossip {{ bind = \"{addr}\" }} }} }}");
+    let own_gossip = format!("127.0.0.1:{}", free_port());
+    let agent = sandbox.start(&gossip(&own_gossip));
+    let own_api = agent.addr.to_string();
+    // Another program has the agent's ports on another address.
+    let [other_tcp, other_udp] = [&own_api, &own_gossip].map(|addr| addr.replace("127.0.0.1", "127.0.0.2"));
+    let _tcp = TcpListener::bind(&other_tcp).unwrap();
+    let _udp = UdpSocket::bind(&other_udp).unwrap();
+    let _unix = UnixListener::bind(sandbox.path("other.sock")).unwrap();
+    for (api, bind, reported) in [
+        (own_api.as_str(), &own_gossip, None),
+        (&other_tcp, &own_gossip, Some(other_tcp.as_str())),
+        (&own_api.replace("127.0.0.1", "0.0.0.0"), &own_gossip, Some("0.0.0.0")),
+        (&own_api, &other_udp, Some(&other_udp)),
+        ("unix://other.sock", &own_gossip, Some("other.sock")),
+    ] {
+        sandbox.file("edited.hcl", format!("id = \"a1\"\ninsecure = true\nhttp_addr = \"{api}\"\n{}", gossip(bind)));
+        let out = sandbox.run(&["config", "check", "-json", "-config-file", "edited.hcl"]);
+        assert!(out.status.success(), "{out:?}");
+        let check: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
+        let notes: Vec<String> = check["machine"].as_array().unwrap().iter().map(ToString::to_string).collect();
+        assert_eq!(notes.len(), 1 + usize::from(reported.is_some()), "{api} {bind}: {notes:?}");
+        assert!(notes[0].contains("an agent is running"), "{notes:?}");
+        assert!(reported.is_none_or(|addr| notes[1].contains(addr)), "{notes:?}");
+    }
 }
 
 #[test]

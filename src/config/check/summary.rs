@@ -310,10 +310,6 @@ impl ClusterSummary {
             if self.leadership == "quorum" { "tasks, events and Terraform state" } else { "tasks and events" };
         let at_rest = if self.state_encrypted { "encrypted (at_rest)" } else { "in plain text (see at_rest)" };
         writeln!(out, "         {stored_data} are on the disk of each agent, {at_rest}")?;
-        writeln!(
-            out,
-            "         profile {}: a failure is detected after about {}, lease {}, settle {}",
-            self.profile, self.detection, self.lease, self.settle
-        )
+        writeln!(out, "         profile {}: lease {}, settle {}", self.profile, self.lease, self.settle)
     }
 }
