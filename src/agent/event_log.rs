@@ -55,8 +55,9 @@ pub(super) fn log(event: &Event) {
         Event::LeaderChanged { leader: None, epoch, is_planned: true, .. } => info!(%epoch, "no leader is known"),
         Event::LeaderChanged { leader: None, epoch, .. } => warn!(%epoch, "no leader is known"),
         Event::TransferLeadership { successor, reason, .. } => {
+            let action = if successor.is_some() { "transferring" } else { "releasing" };
             let successor = successor.as_ref().map_or("nobody", |id| id.as_str());
-            info!(successor, reason = reason, why = reason, "transferring leadership");
+            info!(successor, reason = reason, why = reason, "{action} leadership");
         }
         Event::Released { epoch, holder: member, .. } => {
             debug!(%epoch, member = %member, by = %member, "member's runs for this epoch exited");

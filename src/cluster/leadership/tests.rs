@@ -60,6 +60,21 @@ fn failover_happens_at_lease_expiry_without_waiting_for_gossip() {
 }
 
 #[test]
+fn a_claim_says_how_the_previous_lease_ended() {
+    for (dead, cause) in [(true, "its process exited"), (false, "it released its lease")] {
+        let mut three = cluster_with_leader();
+        let header = three[0].1.node.header();
+        let message = Message { header, body: Body::LeaseEnded { epoch: Epoch(1), holder: process(1), dead } };
+        for (_, machine) in &mut three[1..] {
+            machine.handle_message(address(1), message.clone(), at(Duration::ZERO));
+        }
+        let events = deliver_messages(&mut three[1..], at(Duration::ZERO));
+        let has_cause = |event: &Event| matches!(event, Event::Claiming { reason, .. } if reason.ends_with(cause));
+        assert!(events.iter().any(|(_, event)| has_cause(event)), "{events:?}");
+    }
+}
+
+#[test]
 fn a_claim_is_retried_as_soon_as_the_lease_expires_on_a_voter() {
     let mut others = cluster_with_leader().split_off(1);
     let (grant, moment) = (settings().timing.lease.grant, Duration::from_millis(3));

@@ -384,7 +384,7 @@ impl LeadershipState {
         if self.stopping.is_some() {
             return;
         }
-        info!("stopping: transferring leadership first");
+        info!("stopping");
         self.stopping = Some(ShutdownState::default());
         state.emit(Output::Publish);
         state.emit(Output::StopExecuting(STOPPING_REASON.to_owned()));
@@ -414,7 +414,7 @@ impl LeadershipState {
         } else if self.leaving.is_some() {
             "this agent is already leaving"
         } else {
-            info!("leaving the cluster: transferring leadership, then removing this agent from the voters");
+            info!("leaving the cluster");
             let now = state.time.now.mono;
             self.leaving = Some(LeaveRequest {
                 caller,

@@ -98,7 +98,7 @@ impl Election {
             }
             return;
         }
-        let reason = self.succession.claim_reason(node);
+        let reason = self.succession.claim_reason(node, self.releases.last_release.as_ref());
         let quorum = node.quorum();
         let votes = BTreeSet::from([local_process.id.clone()]);
         if quorum.is_met_by(&votes) || !node.enforces(Rule::PreClaimFirst) {

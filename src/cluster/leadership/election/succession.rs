@@ -12,7 +12,6 @@ use rand::rngs::StdRng;
 use crate::Now;
 use crate::collections::Sort as _;
 use crate::leadership::node::Node;
-use crate::leadership::node::peer::is_live;
 use crate::leadership::registers::INELIGIBLE_PREFIX;
 use crate::leadership::{DISK_TIMEOUT, Peer, Rule, version, witness};
 use crate::member::MemberState;
@@ -166,17 +165,19 @@ impl Succession {
     }
 
     /// Returns the human-readable reason why a new leader was needed.
-    pub(crate) fn claim_reason(&self, node: &Node) -> String {
+    pub(crate) fn claim_reason(&self, node: &Node, last_release: Option<&(MemberId, &str)>) -> String {
         if self.is_designated_successor(&node.me.id) {
             return "leadership was transferred to it".to_owned();
         }
         let Some(previous_leader) = node.acceptor.holder().filter(|p| p.id != node.me.id) else {
             return "there is no leader and this agent has the lowest live ID".to_owned();
         };
+        if let Some((id, cause)) =
+            last_release.filter(|(id, _)| *id == previous_leader.id && node.acceptor.is_lease_released())
+        {
+            return format!("the lease of {id} ended because {cause}");
+        }
         match node.peers.get(&previous_leader.id).map(|p| p.state) {
-            Some(state) if is_live(state) && self.withdrawn.contains_key(&previous_leader.id) => {
-                format!("{} gave up leadership and this is the lowest live ID", previous_leader.id)
-            }
             Some(MemberState::Alive) => format!("the leader {} did not renew its lease", previous_leader.id),
             Some(state) => format!("the leader {} is {} and its lease expired", previous_leader.id, state.as_str()),
             None => format!("the leader {} is gone and its lease expired", previous_leader.id),

@@ -27,7 +27,7 @@ const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the settings received from a new agent remain valid.
 const BOOTSTRAP_TTL: Duration = Duration::from_secs(3);
 
-/// How long the initial voters may take to accept before the operator gets recovery advice (F5).
+/// How long the initial voters may take to join (F2), and then to accept (F5), before the operator gets advice.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// The advice while a seed is missing (F2).
@@ -95,6 +95,14 @@ struct BootstrapPeer {
     seen_at: Duration,
 }
 
+/// Why this agent has no proposal.
+enum NoProposal {
+    /// Agents are missing, as they are for a moment in every bootstrap.
+    Incomplete(String),
+    /// The agents' settings rule out a proposal with this agent.
+    RuledOut(String),
+}
+
 /// The bootstrap state, which is not needed once the cluster is formed.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct BootstrapMachine {
@@ -109,6 +117,9 @@ pub(crate) struct BootstrapMachine {
     new_peers: BTreeMap<MemberId, BootstrapPeer>,
     next_send: Option<Duration>,
     wait_reason: String,
+    logged_reason: String,
+    /// When missing agents become worth reporting in the log.
+    overdue_at: Duration,
     join_requested_at: Option<Duration>,
 }
 
@@ -168,6 +179,8 @@ impl BootstrapMachine {
             new_peers: BTreeMap::new(),
             next_send: None,
             wait_reason: String::new(),
+            logged_reason: String::new(),
+            overdue_at: Duration::ZERO,
             join_requested_at: None,
         }
     }
@@ -217,6 +230,7 @@ impl BootstrapMachine {
             return;
         }
         self.next_send = Some(now.mono);
+        self.overdue_at = now.mono + STUCK_AFTER;
     }
 
     pub(crate) fn advance(&mut self, node: &mut Node, succession: &mut Succession, now: Now) {
@@ -225,11 +239,7 @@ impl BootstrapMachine {
         if self.record.accepted.is_none() {
             match self.candidate_proposal(node) {
                 Ok(proposal) => self.accept(node, proposal, now),
-                Err(reason) if reason == self.wait_reason => {}
-                Err(reason) => {
-                    tracing::info!("{reason}");
-                    self.wait_reason = reason;
-                }
+                Err(cause) => self.report_wait(&cause, now),
             }
         } else {
             self.check_formed(node, succession, now);
@@ -242,6 +252,19 @@ impl BootstrapMachine {
                 node.send(addr, body.clone());
             }
         }
+    }
+
+    fn report_wait(&mut self, cause: &NoProposal, now: Now) {
+        let (NoProposal::Incomplete(reason) | NoProposal::RuledOut(reason)) = cause;
+        let line = match cause {
+            NoProposal::Incomplete(_) if now.mono < self.overdue_at => "bootstrapping: waiting for the initial agents",
+            _ => reason,
+        };
+        if line != self.logged_reason {
+            tracing::info!("{line}");
+            line.clone_into(&mut self.logged_reason);
+        }
+        self.wait_reason.clone_from(reason);
     }
 
     fn targets(&self, node: &Node) -> BTreeSet<SocketAddr> {
@@ -257,9 +280,9 @@ impl BootstrapMachine {
     }
 
     /// Proposes all seeds plus the lowest other new IDs, up to N (F2). The error describes what is missing.
-    fn candidate_proposal(&self, node: &Node) -> Result<Proposal, String> {
+    fn candidate_proposal(&self, node: &Node) -> Result<Proposal, NoProposal> {
         if self.is_join_only {
-            return Err(JOIN_ONLY_REASON.to_owned());
+            return Err(NoProposal::RuledOut(JOIN_ONLY_REASON.to_owned()));
         }
         let f = self;
         let me = &node.me;
@@ -283,7 +306,8 @@ impl BootstrapMachine {
             let addrs = f.seeds.addresses.get(seed).map_or(&[][..], Vec::as_slice);
             let [addr] = addrs else {
                 if addrs.is_empty() {
-                    problems.push(format!("the seed {seed} has not been resolved yet"));
+                    let step = if seed.parse::<SocketAddr>().is_ok() { "joined" } else { "been resolved" };
+                    problems.push(format!("the seed {seed} has not {step} yet"));
                 }
                 continue; // Several addresses: a contact, not a seed.
             };
@@ -308,7 +332,12 @@ impl BootstrapMachine {
             problems.push(duplicate.map_or(MISSING_SEED_HINT.to_owned(), |id| format!("{id} is a duplicate ID")));
         }
         if !problems.is_empty() {
-            return Err(format!("bootstrapping: {}", problems.join("; ")));
+            let reason = format!("bootstrapping: {}", problems.join("; "));
+            return Err(if mismatch_count == 0 {
+                NoProposal::Incomplete(reason)
+            } else {
+                NoProposal::RuledOut(reason)
+            });
         }
         let expected = usize::from(f.expect);
         for (id, instance) in candidates {
@@ -317,13 +346,15 @@ impl BootstrapMachine {
             }
         }
         if voters.len() != expected {
-            return Err(format!("bootstrapping: {} of {expected} expected agents have joined", voters.len()));
+            let reason = format!("bootstrapping: {} of {expected} expected agents have joined", voters.len());
+            return Err(NoProposal::Incomplete(reason));
         }
         let voters: Vec<Voter> = voters.into_iter().map(|(id, instance)| Voter { id, instance }).collect();
         if !voters.iter().any(|v| v.id == me.id && v.instance == me.instance) {
-            return Err("bootstrapping: enough other agents are forming the cluster; this one will join it".to_owned());
+            let reason = "bootstrapping: enough other agents are forming the cluster; this one will join it";
+            return Err(NoProposal::RuledOut(reason.to_owned()));
         }
-        witness::check_initial_voters(node, &voters)?;
+        witness::check_initial_voters(node, &voters).map_err(NoProposal::RuledOut)?;
         let mut seed_hashes = voters.iter().filter_map(|voter| Some(f.new_peers.get(&voter.id)?.seeds_hash));
         let seeds_hash = seed_hashes.find(|seeds| seeds.ends_with(PAUSED_SUFFIX)).unwrap_or(f.seeds.hash);
         Ok(Proposal { name: f.name.clone(), expect: f.expect, seeds_hash, bootstrap_voters: voters })
