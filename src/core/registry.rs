@@ -320,8 +320,13 @@ impl TaskRegistry {
         }
         secrets.0.extend(record.secrets.0.clone());
         let missing_secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));
-        let missing_block = revision.providers.blocks.difference(&machine.providers.blocks).next();
-        (spec, missing_secret.or_else(|| missing_block.map(|id| format!("the block terraform_provider {id:?}"))))
+        let missing_block = self.missing_provider_block(revision);
+        (spec, missing_block.map(|id| format!("the block terraform_provider {id:?}")).or(missing_secret))
+    }
+
+    /// Returns a provider block that a revision needs and this agent does not have. Only a restart loads it.
+    pub fn missing_provider_block<'a>(&self, revision: &'a TaskRevision) -> Option<&'a String> {
+        revision.providers.blocks.iter().find(|id| !self.local_config.machine().providers.blocks.contains(*id))
     }
 
     /// Returns the hashes of the per-agent overrides that an agent may apply to a task's next run.

@@ -104,7 +104,7 @@ fn module_mismatch(
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let is_leader = cluster.leader.as_deref() == Some(id);
     let is_explained = |obstacle: &ObstacleBody| match obstacle.command.as_deref() {
-        Some(command) => command == "quorate reload",
+        Some(command) => matches!(command, "quorate reload" | "systemctl restart quorate"),
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };
     let mut differing_tasks = health.differing_copies.clone();
