@@ -330,7 +330,7 @@ routes! {
                 "The maximum number of instances to return.")
             .ok::<TaskInstances>()
             .errors(&[404, 500]);
-    GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
+    GET "/v1/tasks/{name}", GET_TASK => leader fn tasks::get, READ_TASK, [slashes, stale] =>
         describe("getTask", "Read a task definition")
             .flag("hcl", "Also return the definition as HCL (not in CTS).")
             .ok::<TaskResponse>()

@@ -32,7 +32,7 @@ use clap::{Args, Subcommand};
 use quorate_api::bodies::{
     ActivityState, ClusterTaskBody, ClusterTasksBody, DriftBody, OpenEnum, PlanBody, StatusSummary, TaskChange,
 };
-use quorate_api::endpoints::GET_CLUSTER_TASKS;
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK};
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::task::ObstacleKind;
@@ -207,10 +207,17 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&task));
     }
     let (now, view) = (clock::wall().fixed_offset(), args.view.detect());
-    let changes = inputs::fetch_run_causes(&client, name);
-    let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], &changes, now, view);
+    let changes = inputs::fetch_run_causes(&client, name, view);
+    let work_label = if view.is_terminal { fetch_work_label(&client, name) } else { "Source" };
+    let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], work_label, &changes, now, view);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, view)));
     print_stdout(&text)
+}
+
+/// Returns the label for what a task runs.
+fn fetch_work_label(client: &Client, name: &str) -> &'static str {
+    let definition = client.call(GET_TASK.with_path_param(name));
+    definition.map_or("Runs", |body| if body["task"]["command"].is_null() { "Module" } else { "Command" })
 }
 
 /// Returns the task's API representation, with `stale_since` if the response did not come from a leader.
@@ -238,13 +245,14 @@ fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>, view: View) -> S
 /// Renders `task show`. `changes` maps run IDs to the input changes that triggered them.
 fn render_task(
     task: &ClusterTaskBody,
+    work_label: &str,
     changes: &BTreeMap<String, Vec<String>>,
     now: DateTime<FixedOffset>,
     view: View,
 ) -> String {
     let row = Digest::with_all_obstacles(task, now);
     let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
-    text.push_str(&render_fields(task, now, view));
+    text.push_str(&render_fields(task, work_label, now, view));
     text.push_str(&render_repeat_output(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
     text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
@@ -293,7 +301,7 @@ fn render_overview(row: &Digest<'_>, view: View) -> String {
 }
 
 /// Renders the task's settings, revision and warnings.
-fn render_fields(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOffset>, view: View) -> String {
     let mut text = String::new();
     let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
     let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
@@ -307,7 +315,7 @@ fn render_fields(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View)
     let display_time =
         |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
     for (name, value) in [
-        ("Source", task.source.clone()),
+        (work_label, task.source.clone()),
         (
             "Revision",
             task.revision
@@ -537,11 +545,12 @@ dns   yes      unknown     never                 cts-01  running for 12s        
 ";
         assert_eq!(list_table(&tasks, now).render(View::PIPED), expected);
         assert!(
-            render_task(&tasks[0], &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-02 ran it last\n")
+            render_task(&tasks[0], "Source", &BTreeMap::new(), now, View::PIPED)
+                .contains("\nWhere      cts-02 ran it last\n")
         );
-        assert!(render_task(&tasks[3], &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-01\n"));
+        assert!(render_task(&tasks[3], "Source", &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_task(&tasks[1], &BTreeMap::new(), now, View::PIPED);
+        let text = render_task(&tasks[1], "Source", &BTreeMap::new(), now, View::PIPED);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
@@ -560,6 +569,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         (task.events[0].agent, task.events[0].exit_code) = (Some("cts-02".to_owned()), Some(0));
         let text = render_task(
             &task,
+            "Source",
             &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
             now,
             View::PIPED,
@@ -580,7 +590,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_task(&task, &BTreeMap::new(), sample().1, View::PIPED);
+        let text = render_task(&task, "Source", &BTreeMap::new(), sample().1, View::PIPED);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -602,7 +612,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
 8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
     exit status 1 [31mcannot reach the firewall
 ";
-        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, View::PIPED), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], "Source", &BTreeMap::new(), now, View::PIPED), expected);
     }
 
     #[test]

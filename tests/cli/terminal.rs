@@ -95,6 +95,49 @@ fn the_verdict_follows_a_cluster_from_healthy_to_unavailable() {
 }
 
 #[test]
+fn task_show_says_what_a_task_runs_and_a_pipe_keeps_its_layout() {
+    let tasks = r#"task { name = "dns"  command = ["true"] }
+task { name = "fw"  module = "acme/fw/panos"  enabled = false }"#;
+    let mut site = ApiSite::new(1, tasks);
+    site.bootstrap();
+    let piped = || read(&mut terminal(&site, 80, "\"$Q\" task show dns | cat"));
+    until("the task has run", || piped().contains("inputs changed: none"));
+    assert_once(&piped(), &["Source true"]);
+    let text = screen(&site, 80, "task show dns");
+    assert_once(&text, &["Command true"]);
+    assert!(!text.contains("inputs changed"), "{text}");
+    assert_once(&screen(&site, 80, "task show fw"), &["Module acme/fw/panos"]);
+}
+
+#[test]
+fn config_check_fits_the_terminal_and_breaks_no_word() {
+    let sandbox = Sandbox::new();
+    let config = r#"data_dir = "data"
+http_addr = "127.0.0.1:0"
+buffer_period { min = "10s" }
+consul {}
+task {
+  name = "update-the-load-balancer-pool"
+  command = ["no-such-program", "--with-a-long-option"]
+  condition "services" { regexp = "web.*" }
+}
+"#;
+    let args = format!("config check -config-file {}", sandbox.file("a.hcl", config).display());
+    let check = |width, pipe: &str| {
+        let line = format!("stty cols {width}; \"$Q\" {args} {pipe}");
+        read(isolated("script").args(["-qec", &line, "/dev/null"]).env("Q", binary()).current_dir(sandbox.path("")))
+    };
+    let piped = check(60, "| cat");
+    assert!(piped.contains("services change  no-such-program --with-a-long-option\n"), "{piped}");
+    for width in [60, 80] {
+        let text = check(width, "");
+        let is_path = |line: &str| line.trim().starts_with('/') && !line.trim().contains(' ');
+        assert!(text.lines().all(|line| line.chars().count() <= width || is_path(line)), "{text}");
+        assert!(text.split_whitespace().eq(piped.split_whitespace()), "{text}");
+    }
+}
+
+#[test]
 fn a_rejected_configuration_shows_its_cause_once() {
     let sandbox = Sandbox::new();
     let config = sandbox.file("lb.cfg", "backend web\n  server a 127.0.0.1:80 chek\n");

@@ -25,15 +25,15 @@ pub(super) fn fetch(client: &Client, name: &str) -> Result<(Value, InputsBody), 
 }
 
 /// Returns the causes of the latest runs, by run ID. Empty for older agents.
-pub(super) fn fetch_run_causes(client: &Client, name: &str) -> BTreeMap<String, Vec<String>> {
+pub(super) fn fetch_run_causes(client: &Client, name: &str, view: View) -> BTreeMap<String, Vec<String>> {
     let response = client.call(GET_RUNS.with("limit", 5).with("task", name));
     let runs = response.ok().and_then(|value| client.deserialize::<Runs>(&value).ok());
     let runs = runs.into_iter().flat_map(|runs| runs.runs);
-    runs.map(|run| (run.id.clone(), format_causes(&run))).collect_map()
+    runs.map(|run| (run.id.clone(), format_causes(&run, view))).collect_map()
 }
 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
-fn format_causes(run: &RunBody) -> Vec<String> {
+fn format_causes(run: &RunBody, view: View) -> Vec<String> {
     let cause_lines = run.causes.iter().map(|cause| {
         let sign = match cause.change.known() {
             Some(ChangeAction::Added) => '+',
@@ -42,7 +42,8 @@ fn format_causes(run: &RunBody) -> Vec<String> {
         };
         format!("{sign} {} {}", cause.name, cause.address.as_deref().unwrap_or_default())
     });
-    let counts = run.changed.iter().map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
+    let changed = run.changed.iter().filter(|changes| !view.is_terminal || !changes.inputs.is_empty());
+    let counts = changed.map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
     let omitted_note = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
     let skipped_note = run.skipped.then(|| "skipped: there was nothing to apply".to_owned());
     counts.chain(cause_lines).chain(omitted_note).chain(skipped_note).collect()
