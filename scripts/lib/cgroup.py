@@ -50,7 +50,3 @@ class Cgroup:
 
     def forbid_new_processes(self) -> None:
         self.file("pids.max").write_text("0")
-
-    def cpu_seconds(self) -> float:
-        """Includes the processes that have exited."""
-        return int(self.file("cpu.stat").read_text().split("usage_usec")[1].split()[0]) / 1e6
