@@ -98,15 +98,15 @@ const CORE: &[(&str, &[&str])] = &[
 /// The coordinator's lower layers, from the bottom up. Each may use only the modules before it.
 const COORDINATOR: &[&str] = &[
     "eligibility",
-    "events",
-    "recorder",
-    "successes",
-    "pending_requests",
-    "leader_state",
+    "state/events",
+    "state/recorder",
+    "state/successes",
+    "state/pending_requests",
+    "state/leader_state",
     "state",
-    "applied",
+    "runs/applied",
     "workspaces",
-    "task_removal",
+    "workspaces/task_removal",
 ];
 
 /// Words that pure modules must not have outside comments.
@@ -143,22 +143,63 @@ fn core_modules_use_only_lower_layers() {
 
 #[test]
 fn the_lower_layers_of_the_coordinator_do_not_call_upward() {
-    let root = lines_of("src/core/coordinator").into_iter().filter(|(file, ..)| file.ends_with("coordinator.rs"));
-    let modules: Vec<String> =
-        root.filter_map(|(_, _, text)| Some(text.strip_prefix("mod ")?.strip_suffix(';')?.to_owned())).collect();
     let mut wrong = Vec::new();
     for (layer, module) in COORDINATOR.iter().enumerate() {
-        assert!(modules.iter().any(|it| it == module), "the coordinator has no module {module}");
-        let is_above = |named: &String| modules.contains(named) && !COORDINATOR[..=layer].contains(&named.as_str());
-        // An import list can span several lines.
-        let lines = lines_of(&format!("src/core/coordinator/{module}"));
-        let code: String = lines.iter().filter_map(|(_, _, text)| text.split("//").next()).collect();
-        for statement in code.split(';') {
-            let named = ["super::", "coordinator::"].into_iter().flat_map(|parent| modules_named(statement, parent));
-            wrong.extend(named.filter(is_above).map(|named| format!("{module} uses {named}")));
+        // The other folders are topics, whose modules belong to different layers.
+        let is_own = |path: &str| path == *module || *module == "eligibility" && path.starts_with(module);
+        let mut sources: BTreeMap<String, String> = BTreeMap::new();
+        for (file, _, text) in lines_of(&format!("src/core/coordinator/{module}")) {
+            let path = file.strip_prefix("src/core/coordinator").unwrap().with_extension("");
+            sources.entry(path.display().to_string()).or_default().extend(text.split("//").next());
+        }
+        for (path, code) in sources.iter().filter(|(path, _)| is_own(path)) {
+            // An import list can span several lines.
+            let used = code.split(';').flat_map(|statement| coordinator_modules_used(Path::new(path), statement));
+            let above = used.filter(|used| !is_own(used) && !COORDINATOR[..layer].contains(&used.as_str()));
+            wrong.extend(above.map(|used| format!("{path} uses {used}")));
         }
     }
     assert!(wrong.is_empty(), "move these calls up to their callers: {wrong:#?}");
+}
+
+/// Returns the coordinator's modules that a statement in one of them refers to, such as `runs/applied`.
+fn coordinator_modules_used(module: &Path, statement: &str) -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core/coordinator");
+    let exists = |module: &Path| root.join(module).with_extension("rs").is_file();
+    let mut paths =
+        vec![("coordinator".to_owned(), PathBuf::new()), ("super".to_owned(), module.parent().unwrap().to_owned())];
+    // A module needs no prefix to name its children.
+    let words = statement.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+    paths.extend(words.map(|word| (word.to_owned(), module.join(word))).filter(|(_, child)| exists(child)));
+    let mut used = Vec::new();
+    while let Some((segment, path)) = paths.pop() {
+        for name in modules_named(statement, &format!("{segment}::")) {
+            let child = path.join(&name);
+            if name.is_empty() || !exists(&child) {
+                used.push(path.clone());
+            } else if statement.contains(&format!("{name}::")) {
+                paths.push((name, child));
+            } else {
+                used.push(child);
+            }
+        }
+    }
+    used.iter().map(|path| path.display().to_string()).filter(|path| !path.is_empty()).collect()
+}
+
+#[test]
+fn the_layer_check_follows_paths_into_the_folders() {
+    for (module, statement, expected) in [
+        ("state", "use super::runs::{Runs, plans}", "runs runs/plans"),
+        ("state/events", "use crate::coordinator::runs::applied", "runs/applied"),
+        ("state/events", "use super::State", "state"),
+        ("runs/applied", "super::plans::recover(state)", "runs/plans"),
+        ("workspaces", "renames::update_advice(task, state)", "workspaces/renames"),
+        ("state", "use crate::records::plans::PlanView", ""),
+        ("state", "use super::{Mode, Output}", ""),
+    ] {
+        assert_eq!(coordinator_modules_used(Path::new(module), statement).join(" "), expected, "{statement}");
+    }
 }
 
 /// Returns the lines in which a module references a forbidden module.

@@ -3,82 +3,32 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`leadership_term`] | when this agent acts as the leader, transfers leadership, leaves and stops |
+//! | [`messages`] | the requests, responses and outputs that the driver exchanges with the coordinator |
 //! | [`eligibility`] | which voters are eligible, and when an ineligible leader transfers leadership |
-//! | [`recovery`] | what a new leader loads, and how long it waits for previous leaders' runs |
-//! | [`changes`] | operator requests; [`context`] has the changes that take effect immediately |
-//! | [`callers`] | responses to callers that are waiting for a run |
-//! | [`pending_requests`] | the requests that have no response yet |
-//! | [`deployments`] | whether a planned revision is stored, and which run applies its plan |
-//! | [`manual`] | manual Terraform commands and destroy runs |
-//! | [`after_restore`] | corrections to data that was restored from a snapshot |
-//! | [`workspaces`] | where each task's Terraform state is stored |
-//! | [`state_pushes`] | pushing the states that applies could not save to a backend |
-//! | [`renames`] | whether a newly configured task must wait for a removed task's Terraform state |
-//! | [`applied`] | persisting task histories, and retaining guard baselines after a removal or rename |
-//! | [`task_removal`] | which records and holds outlive a removed task |
-//! | [`plans`] | which plans need approval, and when a plan is stale |
-//! | [`pausing`] | pausing and resuming the cluster, and which requests bypass a pause |
-//! | [`removals`] | requests to remove a member that is down |
-//! | [`runs`] | each run's journal entries and event |
-//! | [`successes`] | scheduled commands that succeeded but whose agent failed to store the result |
-//! | [`detached_runs`] | late reports about runs that lost their leader |
-//! | [`deployment_queue`] | queuing deployments while a task is busy |
-//! | [`revisions`] | which revision each run uses |
-//! | [`definitions`] | propagating configuration changes and new revisions |
-//! | [`rollout`] | restoring chains and targets after a failover, and validating the names in a task |
-//! | [`delegator`] | responses to executors |
-//! | [`sequence`] | the modes that run or inspect each task once |
-//! | [`events`] | the task and member events that the leader publishes |
-//! | [`recorder`] | write ordering, and the outputs that must wait for a commit |
+//! | [`state`] | the shared state, write ordering, and the responses and events that wait for a commit |
+//! | [`leadership_term`] | when this agent leads, transfers leadership, leaves and stops; what a new leader loads |
+//! | [`requests`] | operator requests, such as running a task, pausing and `force-leave`, and their waiting callers |
+//! | [`definitions`] | configuration changes, deployments, chains, and which revision each run uses |
+//! | [`runs`] | each run's executor, journal entries, plan approval and history; `-once` and `-inspect` |
+//! | [`workspaces`] | where each task's Terraform state is, pushing an unsaved state, and renamed or removed tasks |
 //!
 //! Each state machine has its own fields and borrows the shared [`State`]. This file only routes between them.
 //!
 //! A decision updates the in-memory state immediately and queues a write. Anything that makes the decision externally
 //! visible waits until that write and all earlier ones are committed: responses, the [`Snapshot`], events, and
-//! permission to start a process. When the agent loses leadership, it drops the in-memory state ([`leader_state`]), and
-//! the next leader loads what a majority has stored.
+//! permission to start a process. When the agent loses leadership, it drops the in-memory state ([`state::leader_state`]),
+//! and the next leader loads what a majority has stored.
 //!
 //! The driver, which performs all I/O, passes in an input, then calls [`Coordinator::poll_output`] until it returns
 //! `None`.
 
-mod after_restore;
-mod applied;
-mod callers;
-mod changes;
-mod context;
 mod definitions;
-mod delegator;
-mod deployment_queue;
-mod deployments;
-mod desired;
-mod detached_runs;
 mod eligibility;
-mod enabling;
-mod events;
-mod first_init;
-mod inspections;
-mod leader_state;
 mod leadership_term;
-mod manual;
 mod messages;
-mod pausing;
-mod pending_requests;
-mod plans;
-mod recorder;
-mod recovery;
-mod removals;
-mod renames;
-mod revisions;
-mod rollout;
+mod requests;
 mod runs;
-mod sequence;
-mod snapshot;
-mod speculation;
 mod state;
-mod state_pushes;
-mod successes;
-mod task_removal;
 mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,28 +39,31 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
-use self::context::Context;
+pub use self::definitions::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 pub use self::definitions::local_process;
-use self::delegator::Delegator;
-pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-pub use self::events::{EventReplay, TaskEvent, TaskEventKind};
+pub use self::definitions::revisions::RequiredReads;
+use self::definitions::{deployment_queue, revisions};
+pub use self::leadership_term::recovery::RecoveredData;
+use self::leadership_term::recovery::Recovery;
+pub use self::leadership_term::snapshot::Snapshot;
 pub use self::leadership_term::{LeadershipState, SUCCESSOR_WAIT};
 pub use self::messages::{
     CallId, CancellationReport, ChangeError, ChangeResponse, ClusterCommand, InputsView, LogAction, Mode, OneOffResult,
     Output, PendingWork, Plan, RecoverError, Request, RunMode, RunReport, SequenceError, Settings, Time,
 };
-pub use self::plans::ApprovedPlan;
-use self::recorder::DeferredAction;
-pub use self::recovery::RecoveredData;
-use self::recovery::Recovery;
-use self::removals::Removals;
-pub use self::renames::StateReadResult;
-pub use self::revisions::RequiredReads;
-use self::runs::Runs;
-use self::sequence::Sequence;
-pub use self::snapshot::Snapshot;
+use self::requests::context::Context;
+use self::requests::removals::Removals;
+use self::requests::{callers, inspections, pausing};
+use self::runs::delegator::Delegator;
+pub use self::runs::plans::ApprovedPlan;
+use self::runs::sequence::Sequence;
+use self::runs::{Runs, applied, detached_runs, plans};
 use self::state::State;
-pub use self::successes::success_report_for;
+pub use self::state::events::{EventReplay, TaskEvent, TaskEventKind};
+use self::state::recorder::DeferredAction;
+pub use self::state::successes::success_report_for;
+pub use self::workspaces::renames::StateReadResult;
+use self::workspaces::{renames, state_pushes};
 use crate::cluster::leadership::{PastLeaders, ReleasedEpochs};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;

@@ -1,9 +1,15 @@
 //! Feeds the agents' configuration files into the task registry, and propagates registry changes to the registers and
 //! the scheduler. The rules are in [`crate::registry`].
 
+pub(super) mod deployment_queue;
+pub(super) mod deployments;
+pub(super) mod desired;
 mod failover;
+mod first_init;
 mod migration;
 mod obstacles;
+pub(super) mod revisions;
+pub(super) mod rollout;
 
 use std::sync::Arc;
 
@@ -14,12 +20,13 @@ use tracing::info;
 pub(super) use self::failover::{fail_over, finish_failover};
 pub(super) use self::obstacles::unloaded_files_message;
 use self::obstacles::{refresh_hold_command, update_obstacles};
-use super::context::{delete_task_records, wait_for_previous_run};
-use super::leader_state::Definitions;
-use super::recovery::Recovery;
-use super::runs::Runs;
+use super::leadership_term::recovery::Recovery;
+use super::requests::context::{delete_task_records, wait_for_previous_run};
+use super::runs::{Runs, applied, plans};
 use super::state::State;
-use super::{ChangeError, Mode, plans, renames};
+use super::state::leader_state::Definitions;
+use super::workspaces::{renames, task_removal};
+use super::{ChangeError, Mode};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
@@ -180,7 +187,7 @@ pub(super) fn reload(
     if let Some(conflict) = state.provider_conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
-    super::rollout::check_all(&specs)?;
+    rollout::check_all(&specs)?;
     state.tasks.set_rollout_blocks(blocks);
     let old_registry = std::mem::replace(&mut state.registry, registry);
     state.adoption = adoption;
@@ -228,7 +235,7 @@ pub(super) fn apply_registry_changes(
     let new_tasks: Vec<TaskName> = diff.added.iter().chain(unvalidated).cloned().collect();
     renames::detect_renames(&new_tasks, None, state);
     for task in &diff.removed {
-        super::task_removal::begin(task, state);
+        task_removal::begin(task, state);
     }
     if !diff.is_empty() {
         update_scheduler(&changes, state);
@@ -314,7 +321,7 @@ fn handle_presence_change(
     match (old_presence, new_presence) {
         (_, TaskPresence::Absent) => delete_task_records(name, runs, recovery, state),
         (TaskPresence::Absent, _) => wait_for_previous_run(name, recovery, state),
-        (_, TaskPresence::Enabled) => super::applied::assume_state_edited(name, state),
+        (_, TaskPresence::Enabled) => applied::assume_state_edited(name, state),
         (_, TaskPresence::Disabled) => {}
     }
 }
@@ -385,6 +392,6 @@ fn write(RegistryChange { name, before }: &RegistryChange, state: &mut State) {
     if !is_candidate || state.settings.rules.is_enabled(Rule::CandidateIsStored) {
         state.recorder.write(entries);
     }
-    super::applied::delete_inputs_if_module_changed(name, before, &task, state);
+    applied::delete_inputs_if_module_changed(name, before, &task, state);
     state.registry.set_stored(name, task);
 }

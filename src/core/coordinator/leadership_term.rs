@@ -4,6 +4,10 @@
 //! before it releases leadership. A returning member with a lower ID never interrupts a run: the transfer waits until
 //! none is active.
 
+mod after_restore;
+pub(super) mod recovery;
+pub(super) mod snapshot;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -12,9 +16,9 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
 use super::eligibility::EligibilityDecision;
-use super::recorder::DeferredAction;
 use super::runs::Runs;
 use super::state::State;
+use super::state::recorder::DeferredAction;
 use super::{
     CallId, ChangeError, ChangeResponse, ClusterCommand, Mode, Output, PendingWork, RecoverError, Request,
     SequenceError,

@@ -4,15 +4,24 @@
 //! No process starts until a majority has stored its journal entry. An attempt's result is written together with its
 //! event (docs/protocol.md, "Runs and fencing").
 
+pub(super) mod applied;
+pub(super) mod delegator;
+pub(super) mod detached_runs;
+pub(super) mod plans;
+pub(super) mod sequence;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::{Epoch, MemberId};
 
-use super::recorder::DeferredAction;
+use super::definitions::{deployments, revisions};
+use super::requests::{callers, enabling};
 use super::state::State;
-use super::successes::success_report_for;
-use super::{CallId, LogAction, OneOffResult, Output, Plan, RunReport, callers, plans, revisions};
+use super::state::recorder::DeferredAction;
+use super::state::successes::success_report_for;
+use super::workspaces::task_removal;
+use super::{CallId, LogAction, OneOffResult, Output, Plan, RunReport};
 use crate::cluster::RunSuccess;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
@@ -155,7 +164,7 @@ impl Attempt {
         }
         if let Some((basis, has_changes)) = self.basis.as_ref().zip(state.term.callers.enabling_plan(self.entry.run)) {
             let is_empty = outcome == Outcome::Success && !has_changes;
-            super::enabling::record_plan(&self.task, basis, end.fingerprint, is_empty, state);
+            enabling::record_plan(&self.task, basis, end.fingerprint, is_empty, state);
         }
         self.release_revision(&outcome, state);
         self.record_end(&outcome, end.interrupted, state);
@@ -217,7 +226,7 @@ impl Attempt {
         }
         let exists = state.registry.has(&self.task);
         if !exists && !state.tasks.view().is_provisional(&self.task) {
-            super::task_removal::purge(&self.task, state);
+            task_removal::purge(&self.task, state);
             state.recorder.write(records::delete_owned(Owner::Run, &self.task));
         }
         if *outcome == Outcome::Success && self.kind.applies() {
@@ -225,8 +234,8 @@ impl Attempt {
                 state.term.entry(&self.task).last_agent = Some(self.agent(state));
             }
             if self.task_exists(state) {
-                super::applied::record_success(&self.task, self.applied_resources.as_deref(), state);
-                super::detached_runs::handle_success(&self.task, state);
+                applied::record_success(&self.task, self.applied_resources.as_deref(), state);
+                detached_runs::handle_success(&self.task, state);
             }
         }
     }
@@ -419,7 +428,7 @@ impl Runs {
             attempt.executor.as_ref().map(|process| RunPlacement { boot: process.boot, max_overrun_ms });
         attempt.entry.revision = state.term.revisions.for_run(run).map(|it| it.number);
         attempt.is_journaled = true;
-        super::deployments::consume_confirmed_plan(&attempt.task, run, state);
+        deployments::consume_confirmed_plan(&attempt.task, run, state);
         state.tasks.run(run).record_started(state.time.moment());
         state.record_run(&attempt.task, &attempt.entry);
         state.events.record_start(&attempt.task, run, &state.tasks);

@@ -1,5 +1,11 @@
 //! The state that the coordinator's components share: the in-memory tasks, the write queue and the output queue.
 
+pub(super) mod events;
+pub(super) mod leader_state;
+pub(super) mod pending_requests;
+pub(super) mod recorder;
+pub(super) mod successes;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -7,11 +13,11 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 use tracing::{info, warn};
 
+use self::events::{Events, TaskEventKind};
+use self::leader_state::LeaderState;
+use self::recorder::{DeferredAction, Recorder};
+use self::successes::Successes;
 use super::eligibility::EligibilityTracker;
-use super::events::{Events, TaskEventKind};
-use super::leader_state::LeaderState;
-use super::recorder::{DeferredAction, Recorder};
-use super::successes::Successes;
 use super::{CallId, ChangeError, ChangeResponse, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};

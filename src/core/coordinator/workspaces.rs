@@ -1,5 +1,9 @@
 //! The leader's records of where each task's Terraform state is stored (docs/protocol.md, W1).
 
+pub(super) mod renames;
+pub(super) mod state_pushes;
+pub(super) mod task_removal;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

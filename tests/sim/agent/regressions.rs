@@ -57,7 +57,7 @@ const BUGS: &[Bug] = &[
         seeds: &[("agent-operated-delegated", 1_000_103)],
         disabled_rule: Some(Rule::LateSuccess),
         coverage: Script(
-            "src/core/coordinator/recovery.rs",
+            "src/core/coordinator/leadership_term/recovery.rs",
             "a_run_that_was_cancelled_before_its_journal_entry_is_the_newest",
         ),
     },
@@ -137,7 +137,7 @@ const BUGS: &[Bug] = &[
         seeds: &[("agent-unsaved-delegated", 9_002_058)],
         disabled_rule: None,
         coverage: Script(
-            "src/core/coordinator/events/tests.rs",
+            "src/core/coordinator/state/events/tests.rs",
             "a_new_leader_replays_member_changes_that_it_observed_as_a_follower",
         ),
     },

@@ -11,13 +11,12 @@ use tracing::{error, warn};
 use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
     adopt_shared_overrides, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process,
-    migration, store_reporters, uses_local_config,
+    migration, revisions, store_reporters, uses_local_config,
 };
-use crate::coordinator::leader_state::Definitions;
-use crate::coordinator::recovery::Recovery;
-use crate::coordinator::revisions;
+use crate::coordinator::leadership_term::recovery::Recovery;
 use crate::coordinator::runs::Runs;
 use crate::coordinator::state::State;
+use crate::coordinator::state::leader_state::Definitions;
 use crate::records::tasks::StoredTasks;
 use crate::registry::{Adoption, LeaderInfo, ModuleScans, ReporterRole, Reporters, TaskRegistry};
 use crate::rules::Rule;

@@ -13,8 +13,8 @@
 
 use super::leader_info;
 use super::obstacles::hold_for_config_conflict;
-use crate::coordinator::leader_state::UnconfirmedDefinition;
 use crate::coordinator::state::State;
+use crate::coordinator::state::leader_state::UnconfirmedDefinition;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::DefinitionMatch;

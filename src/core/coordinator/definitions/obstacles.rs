@@ -2,8 +2,7 @@
 
 use chrono::DateTime;
 
-use super::migration;
-use crate::coordinator::desired;
+use super::{desired, migration};
 use crate::coordinator::state::State;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};

@@ -1,0 +1,52 @@
+//! Decides which plans are [speculative](crate::task::speculative), and runs each as a placeholder task with a
+//! name such as `web@plan-1`.
+
+use super::callers::{RequestProgress, start_one_off_in};
+use super::context::Context;
+use crate::cluster::Feature;
+use crate::coordinator::state::State;
+use crate::coordinator::state::pending_requests::{DeploymentStep, OneOffPurpose};
+use crate::coordinator::{ChangeError, DeployOptions, Request};
+use crate::registry::Submission;
+use crate::task::TaskName;
+use crate::task::speculative::speculative_names;
+
+/// Whether a plan with these options is speculative. In a cluster with older agents, it runs as the task itself and
+/// cannot overlap the task's runs.
+pub(crate) fn is_speculative(options: &DeployOptions, state: &State) -> bool {
+    options.speculative && !options.auto_approve && state.view.version.allows(Feature::SpeculativePlans)
+}
+
+/// Whether this request gets a speculative plan.
+pub(crate) fn is_requested(request: &Request, state: &State) -> bool {
+    match request {
+        Request::Forced(request) => is_requested(request, state),
+        Request::PlanRevision { options, .. } => is_speculative(options, state),
+        _ => false,
+    }
+}
+
+/// Returns a speculative plan name, such as `web@plan-1`, that has no run from this leader or a previous one.
+pub(crate) fn unused_plan_name(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
+    speculative_names(task)
+        .find(|name| cx.state.tasks.view().spec(name).is_none() && !cx.recovery.has_previous_run(name))
+}
+
+/// Starts a speculative plan, unless the task already has the maximum number of them.
+pub(crate) fn start(
+    submission: Submission,
+    step: DeploymentStep,
+    cx: &mut Context<'_>,
+) -> Result<RequestProgress, ChangeError> {
+    let Some(plan_name) = unused_plan_name(&submission.spec.name, cx) else {
+        return Ok(RequestProgress::Busy(submission.spec.name));
+    };
+    start_one_off_in(plan_name, submission.spec.clone(), Some(submission), OneOffPurpose::Deploy(step), cx)
+}
+
+/// Returns the task or speculative plan name whose run `task cancel` cancels. The task's own run takes precedence over
+/// its speculative plans.
+pub(super) fn cancel_target(task: &TaskName, state: &State) -> TaskName {
+    let mut names = std::iter::once(task.clone()).chain(speculative_names(task));
+    names.find(|name| state.tasks.view().has_run(name)).unwrap_or_else(|| task.clone())
+}
