@@ -60,6 +60,20 @@ fn failover_happens_at_lease_expiry_without_waiting_for_gossip() {
 }
 
 #[test]
+fn advice_about_a_missing_seed_waits_for_half_a_minute() {
+    let settings = Settings { seeds: vec![address(2).to_string()], ..settings() };
+    let me = process(1);
+    let durable = Durable::fresh(me.id, me.instance);
+    let mut machine = Leadership::new(&settings, durable, me.boot, Rules::default(), [1; 32], at(Duration::ZERO));
+    for (seconds, has_advice) in [(0, false), (29, false), (30, true)] {
+        let now = at(Duration::from_secs(seconds));
+        machine.handle_timeout(now);
+        let reason = machine.reason(now);
+        assert!(reason.contains("has not joined yet") && reason.contains("restart") == has_advice, "{reason}");
+    }
+}
+
+#[test]
 fn a_claim_says_how_the_previous_lease_ended() {
     for (dead, cause) in [(true, "its process exited"), (false, "it released its lease")] {
         let mut three = cluster_with_leader();

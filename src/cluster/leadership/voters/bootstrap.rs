@@ -118,7 +118,7 @@ pub(crate) struct BootstrapMachine {
     next_send: Option<Duration>,
     wait_reason: String,
     logged_reason: String,
-    /// When missing agents become worth reporting in the log.
+    /// When the log starts to list the missing agents, and the operator gets advice.
     overdue_at: Duration,
     join_requested_at: Option<Duration>,
 }
@@ -237,7 +237,7 @@ impl BootstrapMachine {
         let Some(send_at) = self.next_send else { return };
         self.new_peers.retain(|_, peer| now.mono < peer.seen_at + BOOTSTRAP_TTL);
         if self.record.accepted.is_none() {
-            match self.candidate_proposal(node) {
+            match self.candidate_proposal(node, now) {
                 Ok(proposal) => self.accept(node, proposal, now),
                 Err(cause) => self.report_wait(&cause, now),
             }
@@ -280,7 +280,7 @@ impl BootstrapMachine {
     }
 
     /// Proposes all seeds plus the lowest other new IDs, up to N (F2). The error describes what is missing.
-    fn candidate_proposal(&self, node: &Node) -> Result<Proposal, NoProposal> {
+    fn candidate_proposal(&self, node: &Node, now: Now) -> Result<Proposal, NoProposal> {
         if self.is_join_only {
             return Err(NoProposal::RuledOut(JOIN_ONLY_REASON.to_owned()));
         }
@@ -329,7 +329,8 @@ impl BootstrapMachine {
             }
         }
         if problems.len() > mismatch_count {
-            problems.push(duplicate.map_or(MISSING_SEED_HINT.to_owned(), |id| format!("{id} is a duplicate ID")));
+            let hint = (now.mono >= f.overdue_at).then(|| MISSING_SEED_HINT.to_owned());
+            problems.extend(duplicate.map(|id| format!("{id} is a duplicate ID")).or(hint));
         }
         if !problems.is_empty() {
             let reason = format!("bootstrapping: {}", problems.join("; "));
