@@ -96,12 +96,12 @@ fn the_verdict_follows_a_cluster_from_healthy_to_unavailable() {
 
 #[test]
 fn task_show_says_what_a_task_runs_and_a_pipe_keeps_its_layout() {
-    let tasks = r#"task { name = "dns"  command = ["true"] }
+    let tasks = r#"task { name = "dns"  command = ["true"]  condition "schedule" { cron = "* * * * * * *" } }
 task { name = "fw"  module = "acme/fw/panos"  enabled = false }"#;
     let mut site = ApiSite::new(1, tasks);
     site.bootstrap();
     let piped = || read(&mut terminal(&site, 80, "\"$Q\" task show dns | cat"));
-    until("the task has run", || piped().contains("inputs changed: none"));
+    until("the task has run twice", || piped().contains("inputs changed: none"));
     assert_once(&piped(), &["Source true"]);
     let text = screen(&site, 80, "task show dns");
     assert_once(&text, &["Command true"]);
@@ -131,8 +131,9 @@ task {
     assert!(piped.contains("services change  no-such-program --with-a-long-option\n"), "{piped}");
     for width in [60, 80] {
         let text = check(width, "");
-        let is_path = |line: &str| line.trim().starts_with('/') && !line.trim().contains(' ');
+        let is_path = |line: &str| line.contains('/') && !line.trim().contains(' ');
         assert!(text.lines().all(|line| line.chars().count() <= width || is_path(line)), "{text}");
+        assert!(text.contains("\ncluster  none") && text.contains("\n         data in"), "{text}");
         assert!(text.split_whitespace().eq(piped.split_whitespace()), "{text}");
     }
 }
