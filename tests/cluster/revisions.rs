@@ -247,6 +247,37 @@ fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
 }
 
 #[test]
+fn the_advised_restart_loads_a_provider_block_that_the_leader_is_missing() {
+    let mut site = test_support::ApiSite::new(3, "");
+    let add_task = |agent: &test_support::Agent| {
+        fs::create_dir(agent.dir.join("module")).unwrap();
+        fs::write(agent.dir.join("module/main.tf"), "variable \"services\" {}\n").unwrap();
+        let blocks = r#"
+terraform_provider "terraform" {}
+task { name = "fw"  module = "./module"  providers = ["terraform"] }
+"#;
+        fs::write(agent.config(), fs::read_to_string(agent.config()).unwrap() + blocks).unwrap();
+    };
+    let wait_for_task = |agent: &test_support::Agent, field: &str, expected: &str| {
+        test_support::wait_for(expected, || {
+            let task = agent.get("/v1/cluster/tasks")?.parts().1["tasks"][0].clone();
+            (task.pointer(field)? == expected).then_some(task)
+        })
+    };
+    add_task(&site[0]);
+    site.bootstrap();
+    wait_for_task(&site[0], "/status", "successful");
+    assert!(site[0].stop().success());
+    let blocked = wait_for_task(&site[1], "/next/cause", "revision-unusable");
+    assert_eq!(blocked["next"]["command"], "systemctl restart quorate", "{blocked}");
+
+    add_task(&site[1]);
+    assert!(site[1].stop().success());
+    site[1].start();
+    wait_for_task(&site[1], "/summary/status", "in-sync");
+}
+
+#[test]
 fn a_revision_stays_rejected_after_an_inspection_or_a_paused_reload() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();

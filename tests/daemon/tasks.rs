@@ -57,32 +57,6 @@ fn a_reload_refuses_a_second_task_for_a_provider_that_commits() {
 }
 
 #[test]
-fn a_missing_provider_block_needs_the_advised_restart() {
-    let sandbox = sandbox();
-    let provider = "terraform_provider \"terraform\" {}\n";
-    let agent = sandbox.start(provider);
-    agent.wait_leading();
-    let condition = json!({"schedule": {"cron": NEVER}});
-    let task = json!({"name": "fw", "module": "./broken", "providers": ["terraform"], "condition": condition});
-    let (status, answer) = agent.post("/v1/tasks", &json!({"task": task}).to_string());
-    assert_eq!(status, 201, "{answer}");
-    assert!(agent.stop().success());
-
-    let next_step = |config: &str| {
-        let agent = sandbox.start(config);
-        agent.wait_leading();
-        let next = test_support::wait_for("the task is loaded", || {
-            agent.json("/v1/cluster/tasks").pointer("/tasks/0/next").cloned()
-        });
-        assert!(agent.stop().success());
-        next
-    };
-    let next = next_step("");
-    assert!(next["cause"] == "revision-unusable" && next["command"] == "systemctl restart quorate", "{next}");
-    assert_ne!(next_step(provider)["cause"], "revision-unusable");
-}
-
-#[test]
 fn status_endpoints_report_successful_failed_and_disabled_tasks() {
     let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {
