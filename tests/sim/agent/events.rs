@@ -7,6 +7,7 @@ use quorate_core::cluster::view::MemberChange;
 use quorate_core::coordinator::{EventReplay, Snapshot, TaskEvent, TaskEventKind};
 use quorate_core::records::{RUN, Values, history};
 use quorate_core::rules::{Rule, Rules};
+use quorate_core::task::report::{RunEvent, RunResult};
 use quorate_core::task::{RunId, TaskName, Trigger};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
@@ -56,6 +57,14 @@ impl ReportedEvents {
         stored.is_some_and(|stored| stored.events.iter().any(|event| event.id == run))
     }
 
+    /// A successful repeat leaves no event in the history, so only the journal has its end.
+    fn is_end_committed(&self, task: &TaskName, event: &RunEvent) -> bool {
+        let may_be_repeat = event.has_trigger(Trigger::Drift) && event.result == RunResult::Success;
+        self.is_in_history(task, event.id)
+            || may_be_repeat
+                && RUN.get(&self.committed, task).is_some_and(|entry| entry.run == event.id && entry.finished)
+    }
+
     /// Whether a run reports a revision that the next leader would also find. Only JSON journal entries have a revision
     /// field.
     fn journal_has_revision(&self, task: &TaskName, reported_revision: Option<u64>) -> bool {
@@ -89,7 +98,7 @@ impl ReportedEvents {
                 return Err(format!("{} is cancelled while it does not run", run.id));
             }
             TaskEventKind::Ended { event, .. } => {
-                if is_permanent && !event.has_trigger(Trigger::DriftCheck) && !self.is_in_history(&task, event.id) {
+                if is_permanent && !event.has_trigger(Trigger::DriftCheck) && !self.is_end_committed(&task, &event) {
                     return Err(format!("the end of {} of {task} is told before its commit", event.id));
                 }
                 let has_started = self.active_runs.remove(&event.id).is_some();
