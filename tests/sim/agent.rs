@@ -386,7 +386,7 @@ fn a_band_of_seeds_can_rely_on_the_next_step() {
         return;
     }
     for seed in script_seeds(15) {
-        if let Err(violation) = next_steps::play(next_steps::LEADER, seed) {
+        if let Err(violation) = next_steps::play(next_steps::LEADER, seed, env_number("SIM_SEED").is_some()) {
             panic!("{violation}\n  replay: scripts/sim --scenario {name} --seed {seed}");
         }
     }
@@ -395,8 +395,9 @@ fn a_band_of_seeds_can_rely_on_the_next_step() {
 #[test]
 fn each_check_of_the_next_step_finds_wrong_advice() {
     for (invariant, advisor) in next_steps::DEFECTS {
-        let is_found = (1..=30)
-            .any(|seed| next_steps::play(advisor, seed).is_err_and(|violation| violation.invariant == invariant));
+        let is_found = (1..=30).any(|seed| {
+            next_steps::play(advisor, seed, false).is_err_and(|violation| violation.invariant == invariant)
+        });
         assert!(is_found, "{invariant}");
     }
 }

@@ -10,6 +10,7 @@ use quorate_core::task::{Outcome, RunId, StartAttempt, Trigger};
 use super::checks::CheckFailure;
 use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};
 use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 const ALL_INSTANCES: u16 = 6;
 
@@ -24,6 +25,7 @@ pub(super) struct GuardedTask {
     pub(super) applied_count: usize,
     /// The number of attempts that leaders have started.
     pub(super) attempts: usize,
+    pub(super) last_attempt_at: SimTime,
     /// The command of the last successful run.
     applied_command: Option<Work>,
     pub(super) is_device_down: bool,
@@ -156,6 +158,7 @@ impl World {
             return;
         }
         self.guarded.attempts += 1;
+        self.guarded.last_attempt_at = self.now;
         self.stats.add("later retries", u64::from(start.trigger == Trigger::Retry));
         if self.guarded.cancelled.contains(&start.run) {
             self.fail("cancel", format!("attempt {} of {} follows its cancellation", start.attempt, start.run));

@@ -18,6 +18,7 @@ use quorate_core::rules::Rules;
 use quorate_core::task::next::NextAction;
 use quorate_core::task::{Next, ObstacleKind, TaskReport};
 
+use super::outages::FAILBACK_TIMEOUT;
 use super::scenario::{GUARDED, MIN_INSTANCES, SECOND, Scenario};
 use super::world::World;
 use crate::leadership::facts::Violation;
@@ -60,15 +61,20 @@ const POLICIES: [fn(&mut TaskSpec); 5] = [
     |task| task.run.retry_later.enabled = Some(task.name != GUARDED),
 ];
 
-pub(super) fn play(advisor: Advisor, seed: u64) -> Result<(), Violation> {
-    let mutate_task = POLICIES[usize::try_from(seed % POLICIES.len() as u64).unwrap()];
-    let mut world = World::new(Scenario { mutate_task, ..Scenario::ADVICE }, Rules::default(), seed, false);
+fn stable_world(mutate_task: fn(&mut TaskSpec), seed: u64, trace: bool) -> Result<World, Violation> {
+    let mut world = World::new(Scenario { mutate_task, ..Scenario::ADVICE }, Rules::default(), seed, trace);
     world.guarded.set_instances(ALL_INSTANCES);
     (0..world.hosts.len()).for_each(|host| world.start(host));
     world.wait_until_stable()?;
+    Ok(world)
+}
+
+pub(super) fn play(advisor: Advisor, seed: u64, trace: bool) -> Result<(), Violation> {
+    let mutate_task = POLICIES[usize::try_from(seed % POLICIES.len() as u64).unwrap()];
+    let mut world = stable_world(mutate_task, seed, trace)?;
     for _ in 0..INCIDENTS {
         world.cause_incident()?;
-        world.wait_until_stable()?;
+        world.wait_until_stable_within(FAILBACK_TIMEOUT)?;
         let next = advisor(world.leader_snapshot().tasks.get(GUARDED).unwrap());
         // The operator does not intend the loss, and leaves the guard alone.
         let command = next.command.as_deref().filter(|_| next.cause != Some(ObstacleKind::Guard));
@@ -77,7 +83,7 @@ pub(super) fn play(advisor: Advisor, seed: u64) -> Result<(), Violation> {
             (Some(command), 1) => world.follow_late(command)?,
             _ => world.check_promise(&next)?,
         }
-        world.wait_until_stable()?;
+        world.wait_until_stable_within(FAILBACK_TIMEOUT)?;
         let count = world.guarded.applied_count;
         world.expect("safe advice", count >= usize::from(MIN_INSTANCES), || {
             format!("{count} instances are left after {next:?}")
@@ -140,8 +146,32 @@ impl World {
         };
         let attempts = self.guarded.attempts;
         let wait = (at - self.time(self.leader().unwrap().host).wall).num_microseconds().unwrap().max(0).unsigned_abs();
+        // The step stays published until the start of its attempt is committed.
+        if wait == 0 && self.now < self.guarded.last_attempt_at + SECOND / 50 {
+            return Ok(());
+        }
         // The clocks drift, and the published step is a little older than the scheduler's.
         let has_started = self.becomes(wait + wait / 50 + SECOND, |world| world.guarded.attempts > attempts)?;
         self.expect("promise", has_started, || format!("no run followed {next:?}"))
     }
+}
+
+#[test]
+fn a_leader_that_crashes_in_every_incident_fails_back_late_but_within_the_limit() {
+    let mut world = stable_world(|_| {}, 1, false).unwrap();
+    let mut longest = 0;
+    for _ in 0..INCIDENTS {
+        let crashed_at = world.now;
+        world.kill(world.leader().unwrap().host, false);
+        world.wait_until_stable_within(FAILBACK_TIMEOUT).unwrap();
+        longest = longest.max(world.now - crashed_at);
+    }
+    assert!(longest > 60 * SECOND, "`settle` did not grow: {longest}");
+}
+
+#[test]
+fn a_successful_repeat_satisfies_the_event_checker() {
+    let mut world = stable_world(POLICIES[2], 1, false).unwrap();
+    let attempts = world.guarded.attempts;
+    assert!(world.becomes(60 * SECOND, |world| world.guarded.attempts > attempts + 1).unwrap());
 }

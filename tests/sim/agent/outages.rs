@@ -12,7 +12,7 @@ use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 /// The time limit for failback. The `settle` period grows to five minutes for an agent that has failed often.
-const FAILBACK_TIMEOUT: SimTime = 330 * SECOND;
+pub(super) const FAILBACK_TIMEOUT: SimTime = 330 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Outages {

@@ -271,8 +271,12 @@ impl World {
     /// Waits until the lowest voter is the leader and knows which members are down, if there is a quorum. Then waits
     /// for reports and runs.
     pub(super) fn wait_until_stable(&mut self) -> Result<(), Violation> {
+        self.wait_until_stable_within(40 * SECOND)
+    }
+
+    pub(super) fn wait_until_stable_within(&mut self, limit: SimTime) -> Result<(), Violation> {
         let mut has_waited = false;
-        for _ in 0..200 {
+        for _ in 0..limit / (200 * MS) {
             self.run_until(self.now + 200 * MS)?;
             let is_stopping = self.hosts.iter().any(|host| host.process.is_some() && host.down_until == NEVER);
             if !is_stopping && (self.hosts.iter().filter(|it| it.process.is_some()).count() < 2 || self.is_stable()) {
