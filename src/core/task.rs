@@ -36,7 +36,9 @@
 //!
 //! # Cost per task
 //!
-//! A run, a source update or a changed definition does no work for unrelated tasks. The exceptions are:
+//! A run, a source update or a changed definition does no work for unrelated tasks: snapshots share their unchanged
+//! parts (`list.rs`), [`task_states`] and `registry/index.rs` keep indexes, and only changed tasks are decoded again
+//! (`records/tasks/decoder.rs`). The exceptions are:
 //!
 //! - Failovers, reloads, periodic checks, deployments, `task wait` and requests with a restricted token scan all tasks.
 //! - A run in a chain visits that chain's tasks. Redefining a task in a chain or pool recomputes all chains.

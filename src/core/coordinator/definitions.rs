@@ -1,5 +1,8 @@
 //! Feeds the agents' configuration files into the task registry, and propagates registry changes to the registers and
 //! the scheduler. The rules are in [`crate::registry`].
+//!
+//! [`revisions`] selects the revision of each run, [`deployments`] decides whether a planned revision is stored, and
+//! [`rollout`] restores chains and targets after a failover.
 
 pub(super) mod deployment_queue;
 pub(super) mod deployments;

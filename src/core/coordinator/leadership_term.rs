@@ -2,7 +2,7 @@
 //!
 //! During a leadership transfer, the leader starts no new runs, waits for its local runs, and stores their results
 //! before it releases leadership. A returning member with a lower ID never interrupts a run: the transfer waits until
-//! none is active.
+//! none is active. [`recovery`] decides what a new leader loads, and how long it waits for previous leaders' runs.
 
 mod after_restore;
 pub(super) mod recovery;

@@ -1,4 +1,5 @@
-//! Handles operator requests.
+//! Handles operator requests. [`context`] has the changes that take effect immediately, [`callers`] the responses that
+//! wait for a run, [`manual`] the manual Terraform commands and destroy runs, and [`removals`] has `force-leave`.
 //!
 //! As in CTS, a module is initialized and validated before its task is created or enabled. With `run=now`, a new task
 //! must also run successfully first.

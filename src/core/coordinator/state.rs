@@ -1,4 +1,7 @@
 //! The state that the coordinator's components share: the in-memory tasks, the write queue and the output queue.
+//!
+//! [`recorder`] orders the writes, and defers outputs until they are committed. [`successes`] tracks the scheduled
+//! commands that succeeded but whose agent failed to store the result.
 
 pub(super) mod events;
 pub(super) mod leader_state;
