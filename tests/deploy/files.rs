@@ -129,7 +129,7 @@ fn the_version_is_higher_than_that_of_every_recorded_release() {
         text.lines().filter(|it| !it.starts_with('#')).map(|it| it.split_once(' ').unwrap()).collect();
     for (commit, version) in &releases {
         let is_higher = numbers(env!("CARGO_PKG_VERSION")) > numbers(version);
-        assert!(is_higher, "{commit} was released as {version}: raise the version (CONTRIBUTING.md, \"Release\")");
+        assert!(is_higher, "{commit} was released as {version}: raise the version (scripts/release/README.md)");
     }
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrade/surface")).unwrap() {
         let name = file.unwrap().file_name().into_string().unwrap();
