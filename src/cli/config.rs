@@ -89,7 +89,7 @@ fn check(args: &CheckArgs) -> ExitCode {
     let print_result = if args.json {
         print_stdout(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
     } else if let View { is_terminal: true, has_color, width, .. } = View::detect() {
-        print_stdout(&quorate_config::fit_to_terminal(&check.render(has_color, width), width))
+        print_stdout(&check.render_for_terminal(has_color, width))
     } else {
         print_stdout(&check.render(false, REPORT_WIDTH))
     };

@@ -118,9 +118,22 @@ impl Check {
         Self { differences, ..self }
     }
 
-    /// Renders the findings with their text underlined, lists of deprecated keys and differences from CTS, then the
-    /// summary.
+    /// Renders the findings, and then the summary, whose lines stay whole for scripts.
     pub fn render(&self, color: bool, width: usize) -> String {
+        self.render_findings(color, width) + &self.render_summary()
+    }
+
+    /// Like [`Self::render`], but also wraps the summary. Excerpts stay whole, so that their underlines line up.
+    pub fn render_for_terminal(&self, color: bool, width: usize) -> String {
+        let wrap = |line: &str| {
+            let (indent, text) = line.split_at(line.len() - line.trim_start().len());
+            textwrap::fill(text, wrapping(width).initial_indent(indent).subsequent_indent("           ")) + "\n"
+        };
+        self.render_findings(color, width) + &self.render_summary().lines().map(wrap).collect::<String>()
+    }
+
+    /// Renders the diagnostics with their text underlined, and lists of the other findings.
+    fn render_findings(&self, color: bool, width: usize) -> String {
         let detailed = self.raw_diagnostics.iter().filter(|diagnostic| !diagnostic.is_deprecated);
         let mut out: String = detailed.map(|diagnostic| diagnostic.render(color, width) + "\n").collect();
         let deprecations = self.diagnostics.iter().filter(|finding| finding.deprecated).collect();
@@ -132,6 +145,11 @@ impl Check {
                 &(wrap_text("Some defaults differ from CTS: see docs/cts-differences.md#defaults", "", width) + "\n");
         }
         write_findings(&mut out, "on this machine", "", self.machine.iter().collect(), width);
+        out
+    }
+
+    fn render_summary(&self) -> String {
+        let mut out = String::new();
         let count = |severity| self.diagnostics.iter().filter(|finding| finding.severity == severity).count();
         let plural = |n: usize, word: &str| format!("{n} {word}{}", if n == 1 { "" } else { "s" });
         match &self.summary {

@@ -175,15 +175,6 @@ pub(super) fn wrapping(width: usize) -> Options<'static> {
     options.word_separator(WordSeparator::AsciiSpace).word_splitter(WordSplitter::NoHyphenation)
 }
 
-/// Wraps the lines of a report that stay whole in a pipe: its summary, excerpts and labels.
-pub fn fit_to_terminal(report: &str, width: usize) -> String {
-    let wrap = |line: &str| {
-        let (indent, text) = line.split_at(line.len() - line.trim_start().len());
-        textwrap::fill(text, wrapping(width).initial_indent(indent).subsequent_indent("           ")) + "\n"
-    };
-    report.lines().map(wrap).collect()
-}
-
 impl fmt::Display for Diagnostic {
     /// Formats the location, severity and message on one line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -48,7 +48,7 @@ use std::sync::Arc;
 pub use admin_socket::AdminSocket;
 pub use check::{BlocksSummary, Check, ClusterSummary, Finding, RolloutSummary, Summary, TaskSummary, TerraformBinary};
 use diagnostic::Diagnostics;
-pub use diagnostic::{Diagnostic, Report, Severity, fit_to_terminal};
+pub use diagnostic::{Diagnostic, Report, Severity};
 pub use endpoints::Endpoints;
 pub use object_context::ObjectContext;
 pub use overrides::Overrides;

@@ -139,6 +139,17 @@ task {
 }
 
 #[test]
+fn config_check_underlines_a_value_beyond_the_terminals_width() {
+    let sandbox = Sandbox::new();
+    let config = r#"task { name = "edge"  command = ["true"]  description = "Updates the pool"  timeout = "soon" }"#;
+    let file = sandbox.file("a.hcl", config);
+    let line = format!("stty cols 60; ! \"$Q\" config check -config-file {}", file.display());
+    let text = read(isolated("script").args(["-qec", &line, "/dev/null"]).env("Q", binary()).env("NO_COLOR", "1"));
+    let column = |mark: &str| text.lines().find_map(|line| Some(line.split_once(mark)?.0.chars().count()));
+    assert!(column("\"soon\" }").is_some() && column("\"soon\" }") == column("───┬"), "{text}");
+}
+
+#[test]
 fn a_rejected_configuration_shows_its_cause_once() {
     let sandbox = Sandbox::new();
     let config = sandbox.file("lb.cfg", "backend web\n  server a 127.0.0.1:80 chek\n");
