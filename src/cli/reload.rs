@@ -65,9 +65,12 @@ fn render(body: &Body) -> String {
         lines.push(format!("    waits: {}", clean(&reason)));
     }
     if !body.leading {
-        lines.push(format!(
-            "    {agent} is not the leader: to apply its changes, copy them to the leader and reload the leader"
-        ));
+        let outlook = if body.differs.is_empty() {
+            "changes take effect once the leader has loaded them too"
+        } else {
+            "to apply its changes, copy them to the leader and reload the leader"
+        };
+        lines.push(format!("    {agent} is not the leader: {outlook}"));
     } else if body.added.is_empty() && body.changed.is_empty() && body.removed.is_empty() {
         lines.push("    no task changed".to_owned());
     }
@@ -99,6 +102,8 @@ mod tests {
         assert_eq!(render(&quiet), "==> a1 has reloaded its configuration\n    no task changed\n");
         let body = Body { added: vec!["x".to_owned(), "y".to_owned()], ..quiet.clone() };
         assert_eq!(render(&body), "==> a1 has reloaded its configuration\n    added: x, y\n");
+        let same_files = render(&Body { leading: false, ..quiet.clone() });
+        assert!(same_files.contains("a1 is not the leader") && !same_files.contains("copy"), "{same_files}");
         let differences = BTreeMap::from([("x".to_owned(), DefinitionDiff::OnlyHere.into())]);
         let body = Body { leading: false, differs: differences, ..quiet };
         assert!(
