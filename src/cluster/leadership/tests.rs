@@ -74,6 +74,29 @@ fn advice_about_a_missing_seed_waits_for_half_a_minute() {
 }
 
 #[test]
+fn a_seed_with_other_settings_is_not_reported_as_missing() {
+    let seeds = BTreeMap::from([1, 2].map(|number| (address(number).to_string(), vec![address(number)])));
+    let mut machines = [(1, 2), (2, 5)].map(|(number, expect)| {
+        let settings = Settings { expect, seeds: seeds.keys().cloned().collect(), ..settings() };
+        let me = process(number);
+        let durable = Durable::fresh(me.id, me.instance);
+        let start = at(Duration::ZERO);
+        let mut machine = Leadership::new(&settings, durable, me.boot, Rules::default(), [number; 32], start);
+        machine.handle_seeds(seeds.clone(), address(number), start);
+        (number, machine)
+    });
+    for seconds in 0..=31 {
+        let now = at(Duration::from_secs(seconds));
+        for (_, machine) in &mut machines {
+            machine.handle_timeout(now);
+        }
+        deliver_messages(&mut machines, now);
+    }
+    let reason = machines[0].1.reason(at(Duration::from_secs(31)));
+    assert_eq!(reason, "bootstrapping: a2 was started with expect = 5, this one with 2");
+}
+
+#[test]
 fn a_claim_says_how_the_previous_lease_ended() {
     for (dead, cause) in [(true, "its process exited"), (false, "it released its lease")] {
         let mut three = cluster_with_leader();

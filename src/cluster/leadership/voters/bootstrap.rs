@@ -322,6 +322,8 @@ impl BootstrapMachine {
                 Some((id, instance)) => {
                     voters.insert((*id).clone(), *instance);
                 }
+                // The seed has other settings, which is already listed as a problem.
+                None if f.new_peers.iter().any(|(id, peer)| peer.addr == *addr && !candidates.contains_key(id)) => {}
                 None if node.enforces(Rule::SeedsInProposal) => {
                     problems.push(format!("the seed {seed} has not joined yet"));
                 }
