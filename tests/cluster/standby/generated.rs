@@ -76,7 +76,9 @@ impl Module {
     pub(super) fn can_move(&self) -> bool {
         match self.habit {
             Habit::None | Habit::WritesOwnDirectory => true,
-            Habit::ReadsBesideModule => self.source != Source::Directory || self.follower == Follower::EqualFiles,
+            Habit::ReadsBesideModule => {
+                self.source != Source::Directory || matches!(self.follower, Follower::EqualFiles | Follower::OtherModes)
+            }
             Habit::PassesPath => self.source == Source::Git,
         }
     }
@@ -100,9 +102,14 @@ impl Module {
             return commit(&first);
         }
         self.write_to(&second);
-        let file = second.join("edge").join(self.part).join("files/handler");
+        let part = second.join("edge").join(self.part);
+        let file = part.join("files/handler");
         match self.follower {
             Follower::Nothing => fs::remove_dir_all(second).unwrap(),
+            // This module runs from the follower's own files, so its archive would record another mode (docs/modules.md).
+            Follower::OtherModes if self.habit == Habit::ReadsBesideModule && self.source == Source::Directory => {
+                fs::set_permissions(part.join("main.tf"), Permissions::from_mode(0o604)).unwrap();
+            }
             Follower::OtherModes => fs::set_permissions(file, Permissions::from_mode(0o604)).unwrap(),
             Follower::OlderFiles => put(&file, "older"),
             Follower::EqualFiles => {}
