@@ -8,7 +8,7 @@ use std::process::Output;
 use serde_json::json;
 use test_support::{Consul, stdout, until, wait_for};
 
-use crate::harness::{CtsSandbox, task};
+use crate::harness::{CtsSandbox, conda, task};
 use crate::providers::{add_packed_release, install_from, module};
 use crate::state::{SERVICES, cluster};
 
@@ -53,10 +53,22 @@ fn copies(dir: &Path) -> Vec<String> {
 
 #[test]
 fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision() {
+    check_offline_rollback("");
+}
+
+/// For OpenTofu, the lock file also lists the provider under an address that nothing installs.
+#[test]
+fn an_offline_rollback_is_the_same_with_opentofu() {
+    check_offline_rollback(&format!("path = {}", json!(conda("opentofu").join("bin"))));
+}
+
+fn check_offline_rollback(driver: &str) {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
     let (mirror, tasks) = null_provider(&mut sandbox);
+    sandbox.driver = format!("{}driver \"terraform\" {{ {driver} }}\n", sandbox.driver);
     let _agent = sandbox.serve(&cluster("id = \"a1\"\n"));
+    let links = tasks.join(".standby-a1/edge/.terraform/providers/registry.terraform.io/hashicorp/null");
     let is_stored =
         |version: &str| copies(&tasks.join(".standby-a1/.quorate-providers/agent")).contains(&version.into());
     add_packed_release(&mirror, "3.1.0");
@@ -64,7 +76,7 @@ fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision
     until("the first release is prepared", || is_stored("3.1.0"));
     add_packed_release(&mirror, "3.2.0");
     succeeds(&sandbox, "task upgrade -auto-approve edge");
-    until("the second release is prepared", || is_stored("3.2.0"));
+    until("the second release is prepared", || is_stored("3.2.0") && !links.join("3.1.0").exists());
     until("the first is stored once", || !copies(&tasks.join("edge")).contains(&"3.1.0".into()));
 
     fs::remove_dir_all(mirror.join("registry.terraform.io")).unwrap();
@@ -74,7 +86,6 @@ fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision
         deploy(&sandbox, &format!("description = \"{edit}\""));
     }
     until("no revision needs the second release", || copies(&tasks) == ["3.1.0"]);
-    let links = tasks.join(".standby-a1/edge/.terraform/providers/registry.terraform.io/hashicorp/null");
     until("the standby directory has one symlink", || fs::read_dir(&links).unwrap().count() == 1);
 }
 

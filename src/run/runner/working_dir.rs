@@ -247,14 +247,15 @@ impl WorkingDir<'_> {
         self.run.chown_directory().await.map(|()| None)
     }
 
-    /// Returns the revision's providers if this agent has all of them: prefetched, or retained for a rollback.
+    /// Returns the revision's providers that this agent has: prefetched, or retained for a rollback. Only `init` can tell
+    /// whether they suffice, because the lock file may list a provider under both Terraform's and OpenTofu's registry.
     async fn stored_providers(&self) -> Option<Providers> {
         if let Some(prefetched) = self.run.revision.as_ref()?.providers() {
             return Some(prefetched.clone());
         }
         let user = self.run.secrets.account.as_ref().map(|account| account.user.uid);
         let (store, dir) = (ProviderStore::new(&self.terraform.standby_dir, user), self.run.dir().to_owned());
-        blocking(move || store.find_stored(&dir)).await.ok().filter(Providers::is_complete)
+        blocking(move || store.find_stored(&dir)).await.ok()
     }
 
     /// Whether the steps can skip `init`. For a prepared revision with its state in the cluster, `init` would only
