@@ -14,7 +14,7 @@
 //! | 8 | 0.5.0, commit `d63a36bd` |
 //! | 9 | 0.5.0, commit `b70b548e` |
 //! | 10 | 0.5.0, commit `9324b33f` |
-//! | 11 | 0.6.0 |
+//! | 11 | 0.6.0, 0.7.0 |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 
