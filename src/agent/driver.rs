@@ -24,12 +24,14 @@ use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator;
 use quorate_core::delegation::DelegationTiming;
+use quorate_core::registry::{LocalSettings, Providers};
 use quorate_core::rules::Rules;
 use quorate_core::task::{SchedulerSettings, TaskName};
 use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::identity::AgentRole;
 use quorate_run::state::RunCredentials;
 use quorate_run::state::service::ClusterState;
+use quorate_terraform::Provider;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -147,8 +149,11 @@ impl Agent {
 
 /// Builds the coordinator's settings. `delegation_enabled` also implies that this agent is an executor.
 fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordinator::Settings {
-    let auto_commit_providers =
-        settings.runs.terraform.providers.iter().filter(|provider| provider.flag("auto_commit"));
+    let machine = LocalSettings {
+        is_clustered: settings.network.is_some(),
+        working_dir: settings.runs.working_dir.clone(),
+        ..LocalSettings::default()
+    };
     coordinator::Settings {
         local_id: settings.id.clone(),
         mode: settings.mode.clone(),
@@ -162,12 +167,22 @@ fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordi
         },
         executor: delegation_enabled.then(|| settings.runs.executor.clone()),
         delegation: DelegationTiming::from_lease_timing(&settings.cluster.timing.lease),
-        machine: quorate_core::registry::LocalSettings {
-            is_clustered: settings.network.is_some(),
-            working_dir: settings.runs.working_dir.clone(),
-            providers: quorate_run::revisions::providers(&settings.runs.terraform),
-        },
-        auto_commit_providers: auto_commit_providers.map(quorate_terraform::Provider::id).collect_set(),
+        machine: with_providers(machine, &settings.runs.terraform),
         rules: Rules::default(),
+    }
+}
+
+/// Returns the local settings with what the coordinator needs to know about these providers.
+fn with_providers(machine: LocalSettings, terraform: &quorate_terraform::Settings) -> LocalSettings {
+    let requirements = terraform.required_providers.iter();
+    let required = requirements.map(|(name, entry)| (name.clone(), (entry.source.clone(), entry.version.clone())));
+    let blocks = terraform.providers.iter();
+    LocalSettings {
+        providers: Providers {
+            required: required.collect_map(),
+            blocks: blocks.clone().map(Provider::id).collect_set(),
+        },
+        auto_commit_providers: blocks.filter(|block| block.flag("auto_commit")).map(Provider::id).collect_set(),
+        ..machine
     }
 }

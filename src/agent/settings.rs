@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_core::access::AccessRules;
 pub use quorate_core::coordinator::Mode;
 use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
+use quorate_core::keyring::KeyringReport;
 use quorate_core::rollout::RolloutBlocks;
 use quorate_core::task::LogLimits;
 use quorate_peer::{at_rest, consul_witness};
@@ -19,7 +20,7 @@ pub use quorate_run::revisions::ConfigOnDisk;
 
 /// Reads the configuration again, for a reload. Implemented where files are read.
 pub trait Reload: ConfigOnDisk {
-    /// Loads the tasks from the configuration files. An error changes nothing.
+    /// Reads the configuration files. Nothing changes until [`ReloadedConfig::commit`].
     fn load(&self) -> Result<ReloadedConfig, ReloadError>;
     /// Returns the variable files of the tasks. Each [`Self::load`] adds to this list.
     fn variable_files(&self) -> quorate_terraform::revision::VariableFiles;
@@ -63,7 +64,7 @@ pub struct ReloadError(pub String);
 pub struct InvalidTask(pub String);
 
 /// A reloaded configuration.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct ReloadedConfig {
     /// The tasks, in order of configuration.
     pub tasks: Vec<TaskSpec>,
@@ -71,8 +72,17 @@ pub struct ReloadedConfig {
     pub inventories: Vec<quorate_source::inventory::Settings>,
     /// The targets and windows.
     pub blocks: RolloutBlocks,
-    /// Changed settings, other than tasks, that need a restart.
-    pub needs_restart: Vec<String>,
+    /// The driver and the providers as the files define them. Only new providers take effect.
+    pub terraform: quorate_terraform::Settings,
+    /// Completes the reload. Dropping it changes nothing.
+    pub commit: Box<dyn CommitReload>,
+}
+
+/// The last step of a reload that the agent has accepted. Implemented where files are read.
+pub trait CommitReload: std::fmt::Debug + Send {
+    /// Passes the configuration to the API's task parser, and returns the keys whose changes need a restart. `terraform`
+    /// has the settings in effect after the reload, and `keyring` the gossip encryption keys in use.
+    fn commit(self: Box<Self>, terraform: &quorate_terraform::Settings, keyring: Option<KeyringReport>) -> Vec<String>;
 }
 
 /// The network settings of this agent.

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_terraform::settings;
 use serde_json::Value;
 
 use super::object_context::ObjectContext;
@@ -41,7 +40,6 @@ pub fn task_object(bytes: &[u8]) -> bool {
         cwd: MISSING_DIR.into(),
         in_cluster: true,
         inventories: None,
-        terraform: settings::Settings::default(),
     };
     let Ok(object) = serde_json::from_slice::<Value>(bytes) else { return false };
     let Ok(spec) = from_object(&object, &context) else { return false };

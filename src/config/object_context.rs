@@ -19,6 +19,4 @@ pub struct ObjectContext {
     pub inventories: Option<Vec<String>>,
     /// Whether there are other members to watch.
     pub in_cluster: bool,
-    /// The driver settings, including the providers that tasks may reference.
-    pub terraform: quorate_terraform::Settings,
 }

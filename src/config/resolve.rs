@@ -115,7 +115,6 @@ pub(super) fn settings(
         cwd: config_context.cwd.to_owned(),
         inventories: Some(inventory::entries(raw).map(|entry| entry.key.clone()).collect()),
         in_cluster: cluster.is_some(),
-        terraform: terraform.clone(),
     };
     let tasks = task::tasks(raw, &context, config_context, problems);
     let blocks = rollout::blocks(raw, context.timezone.as_deref(), problems);
@@ -148,6 +147,7 @@ pub(super) fn settings(
         id: id(raw, config_context, problems)?,
         metadata: Metadata {
             is_id_configured: raw.id.is_some(),
+            has_consul_block: raw.consul.is_some(),
             env_names: EnvNames::default(),
             variable_files: variables::files(raw, config_context),
             warnings: Vec::new(),

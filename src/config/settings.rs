@@ -86,6 +86,8 @@ impl Sources {
 pub struct Metadata {
     /// Whether the ID is set explicitly. The default is "cts-" followed by the host name.
     pub is_id_configured: bool,
+    /// Whether there is a `consul` block. Without one, [`Sources::consul`] depends on the tasks.
+    pub has_consul_block: bool,
     /// Environment variables that are treated as secrets.
     pub env_names: EnvNames,
     /// The variable files of all tasks. They are excluded from stored modules.

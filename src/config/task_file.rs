@@ -183,7 +183,6 @@ fn resolve(
         cwd: cwd.to_owned(),
         in_cluster: true,
         inventories: None,
-        terraform: quorate_terraform::Settings::default(),
     };
     let env = BTreeMap::new();
     let config_context = ConfigContext { env: &env, hostname: "", cwd };

@@ -49,7 +49,7 @@ pub use self::leadership_term::snapshot::Snapshot;
 pub use self::leadership_term::{LeadershipState, SUCCESSOR_WAIT};
 pub use self::messages::{
     CallId, CancellationReport, ChangeError, ChangeResponse, ClusterCommand, InputsView, LogAction, Mode, OneOffResult,
-    Output, PendingWork, Plan, RecoverError, Request, RunMode, RunReport, SequenceError, Settings, Time,
+    Output, PendingWork, Plan, RecoverError, ReloadedFiles, Request, RunMode, RunReport, SequenceError, Settings, Time,
 };
 use self::requests::context::Context;
 use self::requests::removals::Removals;
@@ -300,19 +300,17 @@ impl Coordinator {
         match request {
             Request::StepDown => self.leadership.step_down(id, state),
             Request::Leave => self.leadership.leave(id, state),
-            Request::Reload(configured_tasks, _, blocks) if !self.leadership.accepts_changes(state) => {
-                state.registry.set_local_specs(configured_tasks);
+            Request::Reload(files) if !self.leadership.accepts_changes(state) => {
+                state.registry.set_local_settings(files.machine);
+                state.registry.set_local_specs(files.specs);
                 state.is_reloaded = true;
-                state.tasks.set_rollout_blocks(blocks);
+                state.tasks.set_rollout_blocks(files.blocks);
                 state.emit(Output::Response(id, Ok(ChangeResponse::Done)));
             }
-            Request::Reload(configured_tasks, module_scans, blocks) => {
-                match definitions::reload(configured_tasks, module_scans, blocks, &mut self.runs, &self.recovery, state)
-                {
-                    Ok(diff) => state.respond(id, Ok(ChangeResponse::Reloaded(diff))),
-                    Err(error) => state.respond_unchanged(id, Err(error)),
-                }
-            }
+            Request::Reload(files) => match definitions::reload(*files, &mut self.runs, &self.recovery, state) {
+                Ok(diff) => state.respond(id, Ok(ChangeResponse::Reloaded(diff))),
+                Err(error) => state.respond_unchanged(id, Err(error)),
+            },
             Request::ForceLeave { ref caller, ref member } if self.leadership.may_respond(&request, state) => {
                 self.removals.begin(id, member.clone(), caller, state);
             }

@@ -121,13 +121,13 @@ pub enum RegistryError {
     /// A deployment adds a provider alias that the leader does not define.
     #[error(
         "task '{0}' would apply to a provider's default target, because no `terraform_provider` {1:?} is configured on \
-         the leader: correct `providers`, or add the block and restart the agents"
+         the leader: correct `providers`, or add the block and reload the agents"
     )]
     UndefinedAlias(TaskName, String),
     /// A deployment adds a provider alias that the task's executors do not define.
     #[error(
         "task '{0}' could not run, because no `terraform_provider` {1:?} is configured on the available members that \
-         match its `run_on`: correct `providers`, or add the block and restart those agents"
+         match its `run_on`: correct `providers`, or add the block and reload those agents"
     )]
     UndefinedExecutorAlias(TaskName, String),
     /// Another revision was submitted since the plan.
@@ -205,6 +205,12 @@ impl TaskRegistry {
     pub fn set_local_specs(&mut self, specs: Vec<TaskSpec>) {
         self.local_config.set_specs(specs);
         self.index = RegistryIndex::new(&self.tasks, &self.local_config).into();
+        self.version += 1;
+    }
+
+    /// Replaces this agent's local settings, without creating revisions.
+    pub fn set_local_settings(&mut self, machine: LocalSettings) {
+        self.local_config.set_machine(machine);
         self.version += 1;
     }
 
@@ -320,13 +326,8 @@ impl TaskRegistry {
         }
         secrets.0.extend(record.secrets.0.clone());
         let missing_secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));
-        let missing_block = self.missing_provider_block(revision);
+        let missing_block = revision.providers.blocks.difference(&machine.providers.blocks).next();
         (spec, missing_block.map(|id| format!("the block terraform_provider {id:?}")).or(missing_secret))
-    }
-
-    /// Returns a provider block that a revision needs and this agent does not have. Only a restart loads it.
-    pub fn missing_provider_block<'a>(&self, revision: &'a TaskRevision) -> Option<&'a String> {
-        revision.providers.blocks.iter().find(|id| !self.local_config.machine().providers.blocks.contains(*id))
     }
 
     /// Returns the hashes of the per-agent overrides that an agent may apply to a task's next run.

@@ -12,6 +12,7 @@ mod image_volume;
 pub mod inventories;
 pub mod listeners;
 mod objects;
+mod pending_restart;
 pub mod preflight;
 mod providers;
 mod registration;

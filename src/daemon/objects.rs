@@ -27,12 +27,13 @@ impl TaskObjectCodec {
         Self { settings: Arc::new(RwLock::new(Arc::new(settings))) }
     }
 
-    /// Updates the settings that a reload changes.
-    pub(super) fn reload(&self, reloaded: &Settings) {
+    /// Updates the settings that a reload changes. `terraform` has the providers in effect.
+    pub(super) fn reload(&self, reloaded: &Settings, terraform: &quorate_terraform::Settings) {
         let mut guard = self.settings.write().unwrap_or_else(PoisonError::into_inner);
         let settings = Arc::make_mut(&mut guard);
         settings.tasks.clone_from(&reloaded.tasks);
         settings.blocks.clone_from(&reloaded.blocks);
+        settings.terraform.clone_from(terraform);
         settings.metadata.clone_from(&reloaded.metadata);
         let (context, reloaded) = (&mut settings.api.object_context, &reloaded.api.object_context);
         context.buffer = reloaded.buffer;

@@ -1,14 +1,17 @@
 //! Reloads the configuration of a running agent.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use quorate_agent::settings::{ConfigOnDisk, Reload, ReloadError, ReloadedConfig};
+use quorate_agent::settings::{CommitReload, ConfigOnDisk, Reload, ReloadError, ReloadedConfig};
 use quorate_config::{Overrides, REPORT_WIDTH, Settings, Severity};
 use quorate_core::definition::TaskSpec;
+use quorate_core::keyring::KeyringReport;
 use quorate_terraform::revision::VariableFiles;
 
 use super::env::Environment;
 use super::objects::TaskObjectCodec;
+use super::pending_restart;
 use super::service_manager::ServiceManager;
 
 /// The configuration sources, retained for reloads.
@@ -16,8 +19,8 @@ use super::service_manager::ServiceManager;
 pub(super) struct ConfigReloader {
     paths: Vec<PathBuf>,
     overrides: Overrides,
-    /// The current settings of this process, without tasks and warnings.
-    running: Settings,
+    /// The settings that this process started with.
+    started: Arc<Settings>,
     manager: ServiceManager,
     /// The API's task parser, which also depends on the global buffer period.
     objects: TaskObjectCodec,
@@ -33,7 +36,7 @@ impl ConfigReloader {
         objects: TaskObjectCodec,
     ) -> Self {
         let variables = VariableFiles::from_paths(&running.metadata.variable_files);
-        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variables }
+        Self { paths, overrides, started: running.clone().into(), manager, objects, variables }
     }
 }
 
@@ -74,76 +77,36 @@ impl ConfigReloader {
         .map_err(|report| ReloadError(report.render(false, REPORT_WIDTH)))?;
         settings.metadata.warnings.iter().filter(|it| it.severity == Severity::Warning).for_each(super::log_diagnostic);
         if !settings.metadata.is_id_configured {
-            settings.id = self.running.id.clone(); // A restart would also keep this ID.
+            settings.id = self.started.id.clone(); // A restart would also keep this ID.
         }
         self.variables.add(&settings.metadata.variable_files);
-        let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
-        self.objects.reload(&settings);
         Ok(ReloadedConfig {
-            tasks,
+            tasks: settings.tasks.clone(),
             blocks: settings.blocks.clone(),
-            inventories,
-            needs_restart: keys_needing_restart(&self.running, &without_tasks(settings)),
+            inventories: settings.sources.inventories.clone(),
+            terraform: settings.terraform.clone(),
+            commit: Box::new(PendingReload { settings, started: self.started.clone(), objects: self.objects.clone() }),
         })
     }
 }
 
-/// Strips the reloadable settings: tasks, inventories, and task defaults such as the global buffer period and time
-/// zone.
-fn without_tasks(mut settings: Settings) -> Settings {
-    settings.tasks = Vec::new();
-    settings.sources.inventories = Vec::new();
-    // Not from the configuration files.
-    settings.sources.default_consul = None;
-    settings.api.object_context.inventories = None;
-    settings.blocks = quorate_core::rollout::RolloutBlocks::default();
-    settings.api.object_context.buffer = None;
-    settings.api.object_context.timezone = None;
-    settings.metadata.warnings = Vec::new();
-    settings.metadata.variable_files = Vec::new();
-    settings.metadata.is_id_configured = false;
-    settings
+/// A configuration that was read, and that the agent has not accepted yet.
+#[derive(Debug)]
+struct PendingReload {
+    settings: Settings,
+    started: Arc<Settings>,
+    objects: TaskObjectCodec,
 }
 
-/// Returns the configuration keys whose changes require a restart.
-fn keys_needing_restart(running: &Settings, reloaded: &Settings) -> Vec<String> {
-    let comparisons = [
-        ("id", running.id != reloaded.id),
-        ("role", running.role() != reloaded.role()),
-        ("http_addr", running.api.addr != reloaded.api.addr),
-        ("tls", running.api.tls != reloaded.api.tls),
-        ("limits", running.api.limits != reloaded.api.limits),
-        ("audit", running.api.audit != reloaded.api.audit),
-        ("notify", running.reporting.notify != reloaded.reporting.notify),
-        ("telemetry", running.reporting.telemetry != reloaded.reporting.telemetry),
-        ("access", running.api.access != reloaded.api.access),
-        ("insecure", running.api.insecure != reloaded.api.insecure),
-        ("data_dir", running.data_dir != reloaded.data_dir),
-        ("working_dir", running.runs.working_dir != reloaded.runs.working_dir),
-        ("log_level", running.reporting.log != reloaded.reporting.log),
-        ("high_availability", running.cluster != reloaded.cluster),
-        ("consul", running.sources.consul != reloaded.sources.consul),
-        ("vault", running.sources.vault != reloaded.sources.vault),
-        ("run_env", running.runs.env != reloaded.runs.env),
-        (
-            "max_parallel",
-            (running.runs.max_parallel, running.runs.spare_slots)
-                != (reloaded.runs.max_parallel, reloaded.runs.spare_slots),
-        ),
-        ("executors", running.runs.executors != reloaded.runs.executors),
-        ("labels", running.runs.executor.labels != reloaded.runs.executor.labels),
-        ("capacity", running.runs.executor.capacity != reloaded.runs.executor.capacity),
-        ("runs", running.runs.logs != reloaded.runs.logs),
-        ("driver or terraform_provider", running.terraform != reloaded.terraform),
-        (
-            "protection of the environment variables that templates read",
-            running.metadata.env_names != reloaded.metadata.env_names,
-        ),
-    ];
-    let changed_keys: Vec<String> =
-        comparisons.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect();
-    // Also report settings that the list above does not cover.
-    if changed_keys.is_empty() && running != reloaded { vec!["other settings".to_owned()] } else { changed_keys }
+impl CommitReload for PendingReload {
+    fn commit(self: Box<Self>, terraform: &quorate_terraform::Settings, keyring: Option<KeyringReport>) -> Vec<String> {
+        self.objects.reload(&self.settings, terraform);
+        let mut running = Settings { terraform: terraform.clone(), ..Settings::clone(&self.started) };
+        if let Some(keyring) = keyring {
+            pending_restart::follow_keyring(&mut running, &self.settings, &keyring);
+        }
+        pending_restart::changed_keys(&running, &self.settings)
+    }
 }
 
 #[cfg(test)]
@@ -152,31 +115,62 @@ mod tests {
 
     use super::*;
 
-    /// An agent that was started with `before`, and the result of its reload with `after`.
-    fn reload(before: &str, after: &str) -> (TaskObjectCodec, ReloadedConfig) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.hcl");
-        std::fs::write(&path, before).unwrap();
-        let (paths, overrides) = (vec![path.clone()], Overrides::default());
-        let running = quorate_config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
-        let objects = TaskObjectCodec::new(running.clone());
-        let files = ConfigReloader::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
-        std::fs::write(&path, after).unwrap();
-        let environment =
-            Environment { hostname: "host".to_owned(), cwd: dir.path().to_owned(), ..Environment::read() };
-        (objects, files.read(&environment).unwrap())
+    /// An agent that was started with a configuration, and reloads others.
+    struct Agent {
+        dir: tempfile::TempDir,
+        files: ConfigReloader,
+        objects: TaskObjectCodec,
+        terraform: quorate_terraform::Settings,
+        keyring: Option<KeyringReport>,
+    }
+
+    impl Agent {
+        fn start(text: &str) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let paths = vec![dir.path().join("a.hcl")];
+            std::fs::write(&paths[0], text).unwrap();
+            let overrides = Overrides::default();
+            let running = quorate_config::load(&paths, &overrides, &[].into(), "host", dir.path()).unwrap();
+            let objects = TaskObjectCodec::new(running.clone());
+            let files = ConfigReloader::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
+            Self { dir, files, objects, terraform: running.terraform, keyring: None }
+        }
+
+        fn read(&self, text: &str) -> ReloadedConfig {
+            std::fs::write(self.dir.path().join("a.hcl"), text).unwrap();
+            let cwd = self.dir.path().to_owned();
+            self.files.read(&Environment { env: [].into(), hostname: "host".to_owned(), cwd }).unwrap()
+        }
+
+        /// Returns the keys that need a restart.
+        fn reload(&mut self, text: &str) -> Vec<String> {
+            let reloaded = self.read(text);
+            self.terraform = self.terraform.with_new_providers(&reloaded.terraform);
+            reloaded.commit.commit(&self.terraform, self.keyring.clone())
+        }
+    }
+
+    const NONE: [&str; 0] = [];
+    const PROVIDERS: [&str; 1] = ["driver or terraform_provider"];
+
+    fn block(alias: &str, address: &str) -> String {
+        format!("terraform_provider \"fw\" {{ alias = \"{alias}\" address = \"{address}\" }}\n")
     }
 
     #[test]
     fn a_reload_applies_the_global_buffer_period_to_all_tasks() {
         let task = "task {\n name = \"a\"\n command = [\"true\"]\n condition \"services\" { names = [\"web\"] }\n}\n";
-        let (objects, reloaded) = reload(task, &format!("{task}buffer_period {{ min = \"7s\" }}"));
-        assert_eq!(reloaded.needs_restart, Vec::<String>::new());
+        let mut agent = Agent::start(task);
+        let text = format!("{task}buffer_period {{ min = \"7s\" }}");
+        let reloaded = agent.read(&text);
         let seconds = |spec: &TaskSpec| spec.buffer.map(|buffer| buffer.min.as_secs());
         assert_eq!(seconds(&reloaded.tasks[0]), Some(7));
         let object = serde_json::json!({
             "name": "b", "command": ["true"], "condition": {"services": {"names": ["web"]}}
         });
+        assert_eq!(seconds(&agent.objects.parse(&object).unwrap()), Some(5), "the reload may still be rejected");
+        assert_eq!(agent.reload(&text), NONE);
+        let objects = agent.objects;
         assert_eq!(seconds(&objects.parse(&object).unwrap()), Some(7), "a task of the API");
         assert_eq!(objects.to_json(&reloaded.tasks[0]).get("buffer_period"), None, "it is not a setting of the task");
     }
@@ -212,9 +206,84 @@ mod tests {
 
     #[test]
     fn a_reload_lists_settings_that_require_a_restart() {
-        let (_, reloaded) = reload("# nothing", "data_dir = \"elsewhere\"\nid = \"other\"");
-        assert_eq!(reloaded.needs_restart, ["id", "data_dir"]);
-        let (_, reloaded) = reload("id = \"a\"", "# nothing");
-        assert_eq!(reloaded.needs_restart, Vec::<String>::new(), "a restart keeps the stored id");
+        for (before, after, keys) in [
+            ("# nothing", r#"data_dir = "elsewhere" id = "other""#, &["id", "data_dir"][..]),
+            // A restart keeps the stored ID.
+            (r#"id = "a""#, "# nothing", &[]),
+            ("# nothing", r#"log_format = "json""#, &["log_format"]),
+            ("# nothing", r#"access { default = "read" }"#, &["access"]),
+            ("# nothing", r#"run_env { set { A = "1" } }"#, &["run_env"]),
+            // The agent would register in Consul.
+            ("# nothing", "consul {}", &["consul"]),
+            ("consul {}", "# nothing", &["consul"]),
+            ("# nothing", r#"driver "terraform" { log = true }"#, &PROVIDERS),
+        ] {
+            let mut agent = Agent::start(before);
+            assert_eq!(agent.reload(after), keys, "{after}");
+            assert_eq!(agent.reload(before), NONE, "{after} is reverted");
+        }
+    }
+
+    #[test]
+    fn task_edits_and_reordered_blocks_need_no_restart() {
+        let watch = r#"task { name = "a" command = ["true"] condition "services" { names = ["web"] } }"#;
+        let reads =
+            |value: &str| format!(r#"task {{ name = "a" command = ["true"] run_env {{ set {{ A = {value} }} }} }}"#);
+        let in_both_orders = |one: &str, other: &str| (format!("{one} {other}"), format!("{other} {one}"));
+        for (one, other) in [
+            ("# nothing".to_owned(), watch.to_owned()),
+            (watch.to_owned(), format!("{watch} consul {{}}")),
+            (reads(r#"env("SITE")"#), reads(r#"env("RACK")"#)),
+            ("# nothing".to_owned(), reads(r#""{{ key \"site\" }}""#)),
+            in_both_orders(&block("ams", "1"), &block("fra", "2")),
+            in_both_orders(r#"notify "a" { command = ["a"] }"#, r#"notify "b" { command = ["b"] }"#),
+        ] {
+            assert_eq!(Agent::start(&one).reload(&other), NONE, "{other}");
+            assert_eq!(Agent::start(&other).reload(&one), NONE, "{one}");
+        }
+    }
+
+    #[test]
+    fn a_provider_is_new_only_once() {
+        let requirement = |version| format!(r#"driver "terraform" {{ required_providers {{ fw = "{version}" }} }}"#);
+        let loaded = block("ams", "1") + &block("fra", "2") + &requirement("1.0.0");
+        let mut agent = Agent::start(&block("ams", "1"));
+        assert_eq!(agent.reload(&loaded), NONE);
+        let in_effect = agent.terraform.clone();
+        assert!(in_effect.has_same_blocks(&Agent::start(&loaded).terraform), "{in_effect:?}");
+
+        for staged in [
+            block("ams", "1") + &block("fra", "3") + &requirement("1.0.0"),
+            block("ams", "1") + &block("fra", "2") + &requirement("2.0.0"),
+            block("fra", "2") + &requirement("1.0.0"),
+            block("ams", "1") + &block("fra", "2"),
+        ] {
+            assert_eq!(agent.reload(&staged), PROVIDERS, "{staged}");
+            assert_eq!(agent.terraform, in_effect, "{staged}");
+        }
+        assert_eq!(agent.reload(&loaded), NONE);
+    }
+
+    #[test]
+    fn a_key_file_that_follows_the_keyring_needs_no_restart() {
+        use quorate_proto::seal::{Key, Ring};
+
+        let gossip = |key: &str| {
+            let encrypt = format!("{}A=", key.repeat(42));
+            format!(r#"high_availability {{ cluster {{ gossip {{ bind = "127.0.0.1:1" encrypt = "{encrypt}" }} }} }}"#)
+        };
+        // In Base64, each `/` is six set bits.
+        let mut bytes = [0xff; 32];
+        bytes[31] = 0xf0;
+        let rotated = Ring::new(Key::from_bytes(&bytes)).unwrap();
+        let mut agent = Agent::start(&gossip("B"));
+        assert_eq!(agent.reload(&gossip("/")), ["high_availability"]);
+        agent.keyring = Some(KeyringReport::new(3, &rotated));
+        assert_eq!(agent.reload(&gossip("/")), NONE);
+        assert_eq!(
+            agent.reload(&gossip("C")),
+            ["high_availability"],
+            "only a restart loads a key that the keyring is missing"
+        );
     }
 }

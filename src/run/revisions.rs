@@ -9,6 +9,5 @@ mod copies;
 mod state_writers;
 
 pub use self::contents::RevisionFileLoader;
-pub use self::copies::{ConfigOnDisk, LocalFilesReport};
-pub use self::copies::{LocalModuleReader, providers};
+pub use self::copies::{ConfigOnDisk, LocalFilesReport, LocalModuleReader};
 pub use self::state_writers::StateWriters;

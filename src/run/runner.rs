@@ -148,7 +148,7 @@ impl Runner {
 
     /// Returns all of a run's strings that may contain templates.
     pub fn templates(&self, spec: &TaskSpec) -> RunTemplates {
-        self.environment.templates(spec, &self.terraform.settings)
+        self.environment.templates(spec, &self.terraform.settings())
     }
 
     /// Writes the directories of disabled tasks. See [`prepare`].

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use quorate_cluster::collections::Sort as _;
 use serde_json::{Map, Value};
 
 /// `driver "terraform"` and all `terraform_provider` blocks. The default is for a configuration without them.
@@ -67,6 +68,9 @@ pub struct Provider {
     pub task_env: BTreeMap<String, String>,
     /// Whether the arguments contain template values, and so are passed in the environment instead of a file.
     pub passes_args_in_env: bool,
+    /// Whether a reload added the block. A missing environment variable is then an error instead of an empty value,
+    /// because the agent may get that variable only with its next start.
+    pub is_from_reload: bool,
 }
 
 impl Provider {
@@ -88,5 +92,31 @@ impl Settings {
     /// Returns the provider instance with this ID, if configured.
     pub fn provider(&self, id: &str) -> Option<&Provider> {
         self.providers.iter().find(|provider| provider.id() == id)
+    }
+
+    /// Returns these settings plus the provider blocks and `required_providers` entries that only `reloaded` has.
+    ///
+    /// Edits and removals wait for a restart. Otherwise any SIGHUP would activate a staged address, and a briefly missing
+    /// file would send tasks to a provider's default target.
+    #[must_use]
+    pub fn with_new_providers(&self, reloaded: &Self) -> Self {
+        let mut settings = self.clone();
+        for (name, requirement) in &reloaded.required_providers {
+            settings.required_providers.entry(name.clone()).or_insert_with(|| requirement.clone());
+        }
+        let new_blocks = reloaded.providers.iter().filter(|provider| self.provider(&provider.id()).is_none());
+        settings.providers.extend(new_blocks.map(|provider| Provider { is_from_reload: true, ..provider.clone() }));
+        settings
+    }
+
+    /// Whether both have the same driver and provider blocks, in any order.
+    pub fn has_same_blocks(&self, other: &Self) -> bool {
+        let normalized = |settings: &Self| {
+            let mut settings = settings.clone();
+            settings.providers.stable_sort_by_key(Provider::id);
+            settings.providers.iter_mut().for_each(|provider| provider.is_from_reload = false);
+            settings
+        };
+        normalized(self) == normalized(other)
     }
 }

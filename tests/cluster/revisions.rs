@@ -47,7 +47,7 @@ fn only_an_edit_on_the_leader_or_an_upgrade_changes_the_revision() {
     // An upgrade would take the files of this leader too.
     fs::remove_dir_all(site[1].dir.join("module")).unwrap();
     put(&site[1].dir.join("net.tfvars"), "zone = \"ams\"\n");
-    assert!(site.command(1, &["reload"]).status.success());
+    site[1].signal(rustix::process::Signal::HUP);
     assert_eq!(run(&site), edited);
     let planned = upgrade(&[]);
     assert_eq!((&planned["upgraded"], &planned["changes_present"]), (&json!(false), &json!(true)), "{planned}");
@@ -247,7 +247,7 @@ fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
 }
 
 #[test]
-fn the_advised_restart_loads_a_provider_block_that_the_leader_is_missing() {
+fn the_advised_reload_loads_a_provider_block_that_the_leader_is_missing() {
     let mut site = test_support::ApiSite::new(3, "");
     let add_task = |agent: &test_support::Agent| {
         fs::create_dir(agent.dir.join("module")).unwrap();
@@ -269,11 +269,10 @@ task { name = "fw"  module = "./module"  providers = ["terraform"] }
     wait_for_task(&site[0], "/status", "successful");
     assert!(site[0].stop().success());
     let blocked = wait_for_task(&site[1], "/next/cause", "revision-unusable");
-    assert_eq!(blocked["next"]["command"], "systemctl restart quorate", "{blocked}");
+    assert_eq!(blocked["next"]["command"], "quorate reload", "{blocked}");
 
     add_task(&site[1]);
-    assert!(site[1].stop().success());
-    site[1].start();
+    site[1].signal(rustix::process::Signal::HUP);
     wait_for_task(&site[1], "/summary/status", "in-sync");
 }
 

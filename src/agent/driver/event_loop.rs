@@ -11,7 +11,9 @@ use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_cluster::{Event, RunSuccess};
-use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, Time};
+use quorate_core::coordinator::{
+    self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, ReloadedFiles, Request, Time,
+};
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
 use quorate_core::registry::{DefinitionDiff, ModuleScans};
 use quorate_core::task::{MemberInput, RunId, TaskName};
@@ -29,22 +31,22 @@ use quorate_source::{Update, members};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::FatalError;
 use super::execution::Execution;
-use super::files::{Files, ReloadReply};
+use super::files::{self, Files, ReloadReply};
 use super::lease::LeasePublisher;
 use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Publisher;
 use super::requests::{self, Callers};
 use super::sources::Sources;
-use super::{Seeds, coordinator_settings, last_known};
+use super::{Seeds, coordinator_settings, last_known, with_providers};
 use crate::access::Authorizer;
 use crate::event_log;
 use crate::event_stream::ClusterEvent;
-use crate::request::Message;
+use crate::request::{Message, ReloadReport};
 use crate::settings::{Mode, ReloadedConfig, Settings};
 
 /// Interval at which a follower compares its configuration files with the leader's.
@@ -84,7 +86,7 @@ enum Completion {
     NotAssigned { run: RunId, attempt: u32, reason: String },
     CancelUnanswered(RunId),
     CallerDisconnected(CallId),
-    Reloaded(Result<(ReloadedConfig, ModuleScans), String>, ReloadReply),
+    Reloaded(Result<Box<(ReloadedConfig, ModuleScans)>, String>, ReloadReply),
 }
 
 /// Why the loop exits.
@@ -367,20 +369,8 @@ impl EventLoop {
             Completion::StatesRead(epoch, states) => coordinator.handle_states(epoch, &states, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::CallerDisconnected(id) => coordinator.handle_caller_disconnected(id, time()),
-            Completion::Reloaded(loaded, reply) => {
-                let inventories = loaded.as_ref().map(|(loaded, _)| loaded.inventories.clone()).unwrap_or_default();
-                let version = coordinator.registry().version();
-                if let Some((request, response)) = self.files.to_reload_request(loaded, reply, coordinator) {
-                    let id = self.callers.add(response);
-                    coordinator.handle_request(id, request, time());
-                    // If the coordinator rejected the configuration, leave the inventories unchanged too.
-                    if coordinator.registry().version() != version {
-                        self.sources.reload(&inventories, coordinator.new_queries());
-                    }
-                    self.files.check(coordinator, false);
-                    self.execution.revisions.refresh_health_report(coordinator, true);
-                }
-            }
+            Completion::Reloaded(Ok(loaded), reply) => self.finish_reload(*loaded, reply),
+            Completion::Reloaded(Err(message), reply) => files::reject_reload(reply, message),
         }
     }
 
@@ -469,7 +459,33 @@ impl EventLoop {
 
     fn begin_reload(&self, reply: ReloadReply) {
         let load = self.files.load(&self.coordinator);
-        self.spawn(async move { Some(Completion::Reloaded(load.await, reply)) });
+        self.spawn(async move { Some(Completion::Reloaded(load.await.map(Box::new), reply)) });
+    }
+
+    /// Passes a reloaded configuration to the coordinator and, unless that rejects it, to the other components. They all
+    /// have it before the coordinator's outputs start a run.
+    fn finish_reload(&mut self, (config, module_scans): (ReloadedConfig, ModuleScans), reply: ReloadReply) {
+        let coordinator = &mut self.coordinator;
+        let tools = &self.execution.runner.terraform;
+        let terraform = tools.settings().with_new_providers(&config.terraform);
+        let machine = with_providers(coordinator.registry().local_config().machine().clone(), &terraform);
+        let needs_version = coordinator.unsupported_tasks(&config.tasks);
+        let mut report = ReloadReport { needs_version, ..ReloadReport::default() };
+        let files = ReloadedFiles { specs: config.tasks, module_scans, blocks: config.blocks, machine };
+        let id = self.callers.next_id();
+        let previous_version = coordinator.registry().version();
+        coordinator.handle_request(id, Request::Reload(files.into()), time());
+        if coordinator.registry().version() != previous_version {
+            report.needs_restart = config.commit.commit(&terraform, self.peer.keys.report());
+            for setting in &report.needs_restart {
+                warn!(target: "quorate_agent::driver::files", setting, "configuration change needs a restart of the agent");
+            }
+            tools.set_settings(terraform);
+            self.sources.reload(&config.inventories, coordinator.new_queries());
+        }
+        self.callers.insert(id, self.files.reload_responder(report, reply, coordinator));
+        self.files.check(coordinator, false);
+        self.execution.revisions.refresh_health_report(coordinator, true);
     }
 
     // Outputs.

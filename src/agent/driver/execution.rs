@@ -100,7 +100,7 @@ impl Execution {
         let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
         let sources = LocalModules::new(&data_dir, &settings.runs.working_dir, variable_files);
         let config = settings.tasks.reload.clone().map(|files| files as Arc<dyn ConfigOnDisk>);
-        let module_reader = Arc::new(LocalModuleReader::new(sources, config, &settings.runs.terraform));
+        let module_reader = Arc::new(LocalModuleReader::new(sources, config));
         let file_loader =
             Arc::new(RevisionFileLoader::new(module_reader.clone(), peer.replica.clone(), transport.clone()));
         let runner = Arc::new(Runner {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_base::runtime;
 use quorate_cluster::Feature;
 use quorate_core::access::Caller;
-use quorate_core::coordinator::{ChangeResponse, Coordinator, RecoveredData, Request, local_process};
+use quorate_core::coordinator::{ChangeResponse, Coordinator, RecoveredData, local_process};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::REVISION_CONTENT;
 use quorate_core::registry::{DefinitionDiff, FilesReport, ModuleScans, ReloadDiff, TaskRegistry};
@@ -19,7 +19,7 @@ use quorate_peer::replica::Replica;
 use quorate_run::delegation::Transport;
 use quorate_run::revisions::{LocalFilesReport, LocalModuleReader};
 use tokio::sync::{Mutex, mpsc, watch};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, error, info};
 
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
@@ -132,36 +132,22 @@ impl Files {
         }
     }
 
-    /// Turns a reloaded configuration into a coordinator request and a callback for its response.
-    pub(super) fn to_reload_request(
+    /// Returns the callback for the coordinator's response to a reload, which the coordinator has already handled.
+    pub(super) fn reload_responder(
         &self,
-        loaded: Result<(ReloadedConfig, ModuleScans), String>,
+        report: ReloadReport,
         reply: ReloadReply,
         coordinator: &Coordinator,
-    ) -> Option<(Request, Responder)> {
-        let (ReloadedConfig { tasks, blocks, needs_restart, .. }, module_scans) = match loaded {
-            Ok(loaded) => loaded,
-            Err(message) => {
-                reject_reload(reply, message);
-                return None;
-            }
-        };
-        for setting in &needs_restart {
-            warn!(setting, "configuration change needs a restart of the agent");
-        }
-        let needs_version = coordinator.unsupported_tasks(&tasks);
-        let report = ReloadReport { needs_restart, needs_version, ..ReloadReport::default() };
-        if self.is_witness {
-            info!("configuration reloaded; a witness has no tasks");
-            send_reply(reply, Ok(report));
-            return None;
-        }
+    ) -> Responder {
         let this = self.clone();
-        let mut task_registry = coordinator.registry().clone();
-        task_registry.set_local_specs(tasks.clone());
-        let responder = move |result| match result {
+        let task_registry = coordinator.registry().clone();
+        Box::new(move |result| match result {
             Ok(ChangeResponse::Reloaded(reload_diff)) => {
                 send_reply(reply, Ok(ReloadReport { is_leader: true, reload_diff, ..report }));
+            }
+            Ok(_) if this.is_witness => {
+                info!("configuration reloaded; a witness has no tasks");
+                send_reply(reply, Ok(report));
             }
             Ok(_) => {
                 info!("configuration reloaded; reporting changed tasks to the leader");
@@ -170,8 +156,7 @@ impl Files {
             }
             Err(ChangeError::Invalid(error)) => reject_reload(reply, error),
             Err(error) => send_reply(reply, Err(error)),
-        };
-        Some((Request::Reload(tasks, module_scans, blocks), Box::new(responder)))
+        })
     }
 
     /// Compares the local files with the stored tasks in the background, because a module may have changed. Set
@@ -294,7 +279,7 @@ impl Files {
     }
 }
 
-fn reject_reload(reply: ReloadReply, message: String) {
+pub(super) fn reject_reload(reply: ReloadReply, message: String) {
     error!("failed to reload the configuration, nothing changed:");
     for line in message.lines().filter(|line| !line.trim().is_empty()) {
         error!("{line}");

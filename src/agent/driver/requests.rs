@@ -35,8 +35,13 @@ impl Callers {
 
     pub(super) fn add(&mut self, responder: Responder) -> CallId {
         let id = self.next_id();
-        self.responders.insert(id, responder);
+        self.insert(id, responder);
         id
+    }
+
+    /// Adds the caller of a request that has an ID from [`Self::next_id`].
+    pub(super) fn insert(&mut self, id: CallId, responder: Responder) {
+        self.responders.insert(id, responder);
     }
 
     /// Adds a caller that may stop waiting. The future delivers its response, and returns whether the caller left

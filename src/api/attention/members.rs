@@ -104,6 +104,7 @@ fn module_mismatch(
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let is_leader = cluster.leader.as_deref() == Some(id);
     let is_explained = |obstacle: &ObstacleBody| match obstacle.command.as_deref() {
+        // A leader on release 0.7 advises a restart for a missing provider block.
         Some(command) => matches!(command, "quorate reload" | "systemctl restart quorate"),
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };

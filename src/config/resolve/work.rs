@@ -158,8 +158,7 @@ pub(crate) fn warn_undefined_providers(
     if spec.module().is_none() || !settings.may_run(spec) {
         return;
     }
-    let terraform = &settings.api.object_context.terraform;
-    let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
+    let ids: Vec<String> = settings.terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     for provider in task.providers.iter().flat_map(|list| &list.value) {
         if !ids.contains(&provider.value.as_str()) {

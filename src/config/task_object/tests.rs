@@ -13,7 +13,6 @@ fn context() -> ObjectContext {
         cwd: "/srv".into(),
         in_cluster: true,
         inventories: None,
-        terraform: quorate_terraform::Settings::default(),
     }
 }
 

@@ -29,7 +29,7 @@ use super::runs::{Runs, applied, plans};
 use super::state::State;
 use super::state::leader_state::Definitions;
 use super::workspaces::{renames, task_removal};
-use super::{ChangeError, Mode};
+use super::{ChangeError, Mode, ReloadedFiles};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
@@ -37,11 +37,8 @@ use crate::definition::TaskSpec;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REPORTERS;
 use crate::records::tasks;
-use crate::registry::{
-    Adoption, Agents, FilesReport, LeaderInfo, ModuleScans, Reconciler, RegistryChange, ReloadDiff, Task,
-};
+use crate::registry::{Adoption, Agents, FilesReport, LeaderInfo, Reconciler, RegistryChange, ReloadDiff, Task};
 use crate::revision::{RevisionCause, RevisionOrigin};
-use crate::rollout::RolloutBlocks;
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -175,9 +172,7 @@ pub(super) fn handle_report(
 
 /// Applies the leader's reloaded configuration and returns the changed tasks. On error, nothing is changed.
 pub(super) fn reload(
-    specs: Vec<TaskSpec>,
-    module_scans: ModuleScans,
-    blocks: RolloutBlocks,
+    ReloadedFiles { specs, module_scans, blocks, machine }: ReloadedFiles,
     runs: &mut Runs,
     recovery: &Recovery,
     state: &mut State,
@@ -185,9 +180,11 @@ pub(super) fn reload(
     let leader = leader_info(state);
     let mut registry = state.registry.clone();
     let mut adoption = state.adoption.clone();
-    Reconciler::new(&mut registry, &mut adoption, &leader).reload(specs, module_scans);
+    let mut reconciler = Reconciler::new(&mut registry, &mut adoption, &leader);
+    reconciler.load_providers(machine);
+    reconciler.reload(specs, module_scans);
     let specs = registry.tasks();
-    if let Some(conflict) = state.provider_conflict(specs.iter().rev()) {
+    if let Some(conflict) = registry.local_config().machine().provider_conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
     rollout::check_all(&specs)?;

@@ -69,12 +69,23 @@ pub struct Settings {
     pub executor: Option<Executor>,
     /// The timing parameters for delegated runs.
     pub delegation: DelegationTiming,
-    /// The agent-local values that are added to task definitions.
+    /// The agent-local values that are added to task definitions, as of startup. The registry has the current ones.
     pub machine: LocalSettings,
-    /// The IDs of the providers with `auto_commit`.
-    pub auto_commit_providers: BTreeSet<String>,
     /// The enabled protocol rules.
     pub rules: Rules,
+}
+
+/// What a reload read from an agent's files.
+#[derive(Debug, Clone)]
+pub struct ReloadedFiles {
+    /// The tasks, in configuration order.
+    pub specs: Vec<TaskSpec>,
+    /// The local modules of those tasks.
+    pub module_scans: ModuleScans,
+    /// The targets and windows.
+    pub blocks: RolloutBlocks,
+    /// The agent's local settings, with the providers that the reload adds.
+    pub machine: LocalSettings,
 }
 
 /// How an agent runs its tasks.
@@ -153,9 +164,8 @@ pub enum Request {
     ShowInputs { task: TaskName },
     /// Return up to `limit` of a task's instances, each with whether it is applied.
     ShowInstances { task: TaskName, limit: usize },
-    /// Replace the agent's configured tasks, modules, targets and windows. Served by any agent; a follower responds
-    /// with [`ChangeResponse::Done`].
-    Reload(Vec<TaskSpec>, ModuleScans, RolloutBlocks),
+    /// Replace the agent's configuration. Served by any agent; a follower responds with [`ChangeResponse::Done`].
+    Reload(Box<ReloadedFiles>),
     /// Return the last successful run's outputs, with sensitive values redacted.
     ShowOutputs { task: TaskName },
     /// Return the progress of the tasks that a caller is waiting for, without blocking.

@@ -25,7 +25,6 @@ use super::{CallId, ChangeError, ChangeResponse, Mode, Output, Settings, Snapsho
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
-use crate::definition::spec::Work;
 use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
@@ -427,27 +426,6 @@ impl State {
             return Ok(());
         }
         self.view.version.require(Feature::RunOptions).map_err(|error| ChangeError::Conflict(error.to_string()))
-    }
-
-    /// Describes the first `auto_commit` provider that two of these tasks share. The earlier task is treated as its
-    /// owner.
-    ///
-    /// As in CTS, only one task may use such a provider, because a commit would include another task's partial changes.
-    pub(super) fn provider_conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
-        let mut owners = BTreeMap::new();
-        for task in tasks {
-            let Work::Terraform(work) = &task.work else { continue };
-            for provider in work.providers.iter().filter(|id| self.settings.auto_commit_providers.contains(*id)) {
-                if let Some(owner) = owners.insert(provider, &task.name).filter(|owner| **owner != task.name) {
-                    return Some(format!(
-                        "provider {provider:?} has `auto_commit`, so only one task may use it, and task \
-                         '{owner}' already does: give task '{}' its own provider with an `alias`",
-                        task.name
-                    ));
-                }
-            }
-        }
-        None
     }
 }
 

@@ -54,6 +54,10 @@ impl LocalConfig {
         self.latest_scans = Arc::default();
     }
 
+    pub(super) fn set_machine(&mut self, machine: LocalSettings) {
+        self.machine = machine.into();
+    }
+
     /// Returns this agent's local settings.
     pub fn machine(&self) -> &LocalSettings {
         &self.machine

@@ -19,8 +19,33 @@ pub struct LocalSettings {
     pub working_dir: PathBuf,
     /// Whether the agent is a cluster member, in which case an API-created task may contain another agent's directory.
     pub is_clustered: bool,
-    /// All providers in the agent's configuration.
+    /// All providers that the agent has loaded.
     pub providers: Providers,
+    /// The IDs of the providers with `auto_commit`.
+    pub auto_commit_providers: BTreeSet<String>,
+}
+
+impl LocalSettings {
+    /// Describes the first `auto_commit` provider that two of these tasks share. The earlier task is treated as its
+    /// owner.
+    ///
+    /// As in CTS, only one task may use such a provider, because a commit would include another task's partial changes.
+    pub(crate) fn provider_conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
+        let mut owners = BTreeMap::new();
+        for task in tasks {
+            let Work::Terraform(work) = &task.work else { continue };
+            for provider in work.providers.iter().filter(|id| self.auto_commit_providers.contains(*id)) {
+                if let Some(owner) = owners.insert(provider, &task.name).filter(|owner| **owner != task.name) {
+                    return Some(format!(
+                        "provider {provider:?} has `auto_commit`, so only one task may use it, and task \
+                         '{owner}' already does: give task '{}' its own provider with an `alias`",
+                        task.name
+                    ));
+                }
+            }
+        }
+        None
+    }
 }
 
 /// The providers in a configuration, without their arguments.

@@ -8,8 +8,8 @@ use tracing::warn;
 use super::adoption::{AdoptionContext, Event};
 use super::submissions::SubmitOutcome;
 use super::{
-    Adoption, AdoptionEffect, Decision, Files, FilesReport, IgnoreReason, LeaderInfo, ModuleScans, PendingChanges,
-    RegistryError, ReporterRole, Secrets, Submission, Task, TaskOrigin, TaskRegistry,
+    Adoption, AdoptionEffect, Decision, Files, FilesReport, IgnoreReason, LeaderInfo, LocalSettings, ModuleScans,
+    PendingChanges, RegistryError, ReporterRole, Secrets, Submission, Task, TaskOrigin, TaskRegistry,
 };
 use crate::definition::TaskSpec;
 use crate::extensible::is_default;
@@ -87,6 +87,19 @@ impl<'a> Reconciler<'a> {
             self.registry.mark_changed(name);
             self.decide_and_apply(name, &self.leader.agents.leader);
         }
+    }
+
+    /// Replaces the leader's providers, and queues the tasks that list a new one, because they may be waiting for it. Call
+    /// it before [`Self::reload`], which creates their revisions.
+    pub fn load_providers(&mut self, machine: LocalSettings) {
+        let previous = self.registry.local_config.machine().providers.clone();
+        for (name, task) in &self.registry.tasks.clone() {
+            let spec = task.desired().map(|revision| &revision.spec);
+            if spec.is_some_and(|spec| machine.providers.used_by(spec) != previous.used_by(spec)) {
+                self.registry.mark_changed(name);
+            }
+        }
+        self.registry.set_local_settings(machine);
     }
 
     /// Applies the leader's reloaded configuration and modules, and retries the revisions that failed validation.

@@ -75,7 +75,7 @@ impl Executor {
         let record: StartRecord =
             serde_json::from_slice(start).map_err(|error| format!("failed to decode the run: {error}"))?;
         let (scheduled_at, tickets) = (record.scheduled_at, record.tickets.clone());
-        let mut start = record.into_start(&self.working_dir, &self.runner.terraform.settings)?;
+        let mut start = record.into_start(&self.working_dir, &self.runner.terraform.settings())?;
         self.apply_local_overrides(&mut start).await;
         // A retried request must not reject a run that is already in progress.
         if !self.leases.contains(start.run) {

@@ -12,7 +12,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::local_process;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::registry::{ModuleScan, ModuleScanRequest, ModuleScans, Providers, TaskRegistry, plain_variables};
+use quorate_core::registry::{ModuleScan, ModuleScanRequest, ModuleScans, TaskRegistry, plain_variables};
 use quorate_core::revision::{
     Digest, ModuleSnapshot, Package, PackedModule, RevisionCause, RevisionContent, RevisionOrigin,
 };
@@ -50,7 +50,6 @@ pub trait ConfigOnDisk: std::fmt::Debug + Send + Sync {
 pub struct LocalModuleReader {
     pub(crate) sources: Arc<LocalModules>,
     config: Option<Arc<dyn ConfigOnDisk>>,
-    providers: Providers,
     /// The last known task registry. `None` just after startup, when it is too early to treat a task as missing.
     registry: Mutex<Option<TaskRegistry>>,
     /// For each module that the cluster does not store, the last file hashes that matched the loaded configuration.
@@ -65,29 +64,10 @@ struct ScanCache {
     packed: BTreeMap<String, PackedModule>,
 }
 
-/// Extracts the provider requirements and provider blocks from the settings.
-pub fn providers(settings: &quorate_terraform::Settings) -> Providers {
-    let required = settings.required_providers.iter();
-    Providers {
-        required: required.map(|(name, it)| (name.clone(), (it.source.clone(), it.version.clone()))).collect_map(),
-        blocks: settings.providers.iter().map(quorate_terraform::Provider::id).collect_set(),
-    }
-}
-
 impl LocalModuleReader {
     /// Creates a reader for the module directories on this agent's disk.
-    pub fn new(
-        sources: LocalModules,
-        config: Option<Arc<dyn ConfigOnDisk>>,
-        settings: &quorate_terraform::Settings,
-    ) -> Self {
-        Self {
-            sources: sources.into(),
-            config,
-            providers: providers(settings),
-            registry: Mutex::default(),
-            unstored_scans: Mutex::default(),
-        }
+    pub fn new(sources: LocalModules, config: Option<Arc<dyn ConfigOnDisk>>) -> Self {
+        Self { sources: sources.into(), config, registry: Mutex::default(), unstored_scans: Mutex::default() }
     }
 
     /// Reads local modules on a blocking thread. With `should_pack`, also packs the files of modules that may become a
@@ -259,7 +239,8 @@ impl LocalModuleReader {
 
     /// Captures what the task's last local run left in the task directory, if anything.
     pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(ModuleSnapshot, RevisionContent)> {
-        let (definition, variables) = (self.providers.definition(spec)?, plain_variables(spec));
+        let definition = self.registry()?.local_config().machine().providers.definition(spec)?;
+        let variables = plain_variables(spec);
         let (agent, instance, created_at) =
             (view.observer.to_string(), local_process(view).0, clock::utc().timestamp());
         let mut revision = ModuleSnapshot {
@@ -311,7 +292,8 @@ impl LocalModuleReader {
             let scan = ModuleScanRequest::new(&spec, registry.entry(task))
                 .map(|it| self.scan_module(&it, false, &mut ScanCache::default()));
             let (files, variables) = (scan.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
-            let scan = serde_json::json!({"definition": self.providers.definition(&spec), "variables": variables, "files": files});
+            let definition = registry.local_config().machine().providers.definition(&spec);
+            let scan = serde_json::json!({"definition": definition, "variables": variables, "files": files});
             return Reply::Revision(serde_json::to_vec(&scan).ok(), None);
         }
         let (revision, content) = self.last_used(&spec, view).unzip();

@@ -91,7 +91,7 @@ impl<'a> Attempt<'a> {
     /// Resolves the revision and secrets, and runs with them. Both are dropped when this function returns.
     async fn run_in_directory(&self, start: &StartAttempt) -> AttemptResult {
         let runner = self.runner;
-        let (interruption, settings) = (&runner.processes.interruptions.for_run(start.run), &runner.terraform.settings);
+        let interruption = &runner.processes.interruptions.for_run(start.run);
         let _directory_lock = match start.spec.module() {
             Some(_) => {
                 match interruption.run_interruptible(runner.terraform.directories.lock(&start.spec.working_dir)).await {
@@ -108,7 +108,9 @@ impl<'a> Attempt<'a> {
         };
         let (pinned_start, revision) = pinned.unzip();
         let start = pinned_start.as_deref().unwrap_or(start);
-        let secrets = runner.environment.read_secrets(start, settings, revision.as_deref(), interruption);
+        // The revision may come from a reload after the start of this run, and need a provider block that it added.
+        let settings = runner.terraform.settings();
+        let secrets = runner.environment.read_secrets(start, &settings, revision.as_deref(), interruption);
         let secrets = match Box::pin(secrets).await {
             Ok(secrets) => secrets,
             Err(error) => return self.not_started(error),

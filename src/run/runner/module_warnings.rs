@@ -41,7 +41,8 @@ pub(super) async fn report(
 }
 
 async fn provider_warnings(work: &TerraformWork, workspace: &WorkingDir<'_>) -> Vec<String> {
-    let (run, settings) = (workspace.run, workspace.terraform.settings.clone());
+    let run = workspace.run;
+    let settings = workspace.terraform.settings();
     if settings.providers.is_empty() {
         return Vec::new();
     }

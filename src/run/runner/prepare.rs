@@ -25,10 +25,10 @@ pub(super) async fn write_disabled_tasks(
                 return warn!(task = task.name.as_str(), "failed to prepare the directory of a disabled task: {cause}");
             }
         };
-        let (task, settings) = without_resolving_secrets(&task, &terraform.settings);
+        let (task, settings) = without_resolving_secrets(&task, &terraform.settings());
         let work = if let Work::Terraform(work) = task.work.clone() { work } else { work };
         let name = task.name.clone();
-        let mut state = state.backend_without_credentials(terraform.settings.backend.as_ref(), state.consul.as_ref());
+        let mut state = state.backend_without_credentials(terraform.settings().backend.as_ref(), state.consul.as_ref());
         location::substitute_task_in_backend(&mut state.backend, &name);
         // If the task has been enabled in the meantime, its run writes the same files.
         let _directory_lock = terraform.directories.lock(&task.working_dir).await;

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use quorate_core::attempt::SavedPlans;
 use quorate_terraform::binary::{self, BinaryError, Kind};
@@ -14,8 +15,7 @@ use super::revision::RunRevisions;
 
 /// The binary, settings and locks shared by all module runs.
 pub struct TerraformTools {
-    /// The Terraform driver's settings.
-    pub settings: quorate_terraform::Settings,
+    settings: RwLock<Arc<quorate_terraform::Settings>>,
     /// The standby root, which contains one directory per task and the provider store.
     pub standby_dir: PathBuf,
     /// The Terraform binary, located on first use.
@@ -36,7 +36,7 @@ impl TerraformTools {
     /// Creates the shared tools without locating the binary yet.
     pub fn new(settings: quorate_terraform::Settings, standby_dir: PathBuf, revisions: RunRevisions) -> Self {
         Self {
-            settings,
+            settings: RwLock::new(settings.into()),
             standby_dir,
             binary: OnceCell::new(),
             caches: quorate_terraform::Caches::default(),
@@ -47,6 +47,16 @@ impl TerraformTools {
             saved_plans: Mutex::default(),
             recent_runs: Mutex::default(),
         }
+    }
+
+    /// Returns the Terraform driver's settings, with the providers that reloads have added.
+    pub fn settings(&self) -> Arc<quorate_terraform::Settings> {
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the settings after a reload.
+    pub fn set_settings(&self, settings: quorate_terraform::Settings) {
+        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = settings.into();
     }
 
     /// Returns the binary if it has already been located.
@@ -62,7 +72,7 @@ impl TerraformTools {
     ) -> Result<PathBuf, BinaryError> {
         if let Some(cached_binary) = self.binary.get() {
             if may_download {
-                binary::restore(cached_binary, environment, &self.settings).await?;
+                binary::restore(cached_binary, environment, &self.settings()).await?;
             }
             let settings = quorate_terraform::Settings {
                 path: Some(cached_binary.path.clone()),
@@ -86,7 +96,7 @@ impl TerraformTools {
         environment: &[(OsString, OsString)],
     ) -> Result<quorate_terraform::Binary, BinaryError> {
         let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
-        binary::find(&self.settings, &path.unwrap_or_default()).await
+        binary::find(&self.settings(), &path.unwrap_or_default()).await
     }
 
     /// Returns the binary. The first call finds or installs it, using the agent's `environment`.
@@ -95,9 +105,9 @@ impl TerraformTools {
         environment: &[(OsString, OsString)],
     ) -> Result<quorate_terraform::Binary, BinaryError> {
         let find = || async {
-            let binary = binary::find_or_install_in(environment, &self.settings).await?;
+            let binary = binary::find_or_install_in(environment, &self.settings()).await?;
             info!(program = %binary.path.display(), version = %binary.version, "found {}", binary.kind);
-            if let Some(warning) = binary::version_warning(&self.settings, &binary) {
+            if let Some(warning) = binary::version_warning(&self.settings(), &binary) {
                 warn!("{warning}");
             }
             Ok(binary)

@@ -383,7 +383,7 @@ impl WorkingDir<'_> {
         }
         let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
         let listener =
-            OutputListener::new(task, kind, has_json_events, self.terraform.settings.log && !is_data, self.progress);
+            OutputListener::new(task, kind, has_json_events, self.terraform.settings().log && !is_data, self.progress);
         let mut listener = listener.with_mask(run.mask().clone()).with_collector(&run.resources);
         let plan = listener.subscribe_to_plan();
         let execution = async {

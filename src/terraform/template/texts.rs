@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::Settings;
 use super::super::hcl::quoted;
-use super::{RenderError, is_template, is_template_variable};
+use super::{RenderError, is_template, is_template_variable, variables};
 
 /// A string's location in the configuration, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +62,11 @@ impl Templated for Settings {
         for provider in &mut self.providers {
             let block = format!("terraform_provider {:?}", provider.id());
             let location = |key: &str| TextLocation { block: block.clone(), key: key.to_owned(), is_strict: false };
+            let is_from_reload = provider.is_from_reload;
+            let visit = &mut |location: &TextLocation, text: &mut String| {
+                let is_strict = is_from_reload && !variables(text).is_empty();
+                visit(&TextLocation { is_strict, ..location.clone() }, text)
+            };
             for (name, value) in &mut provider.args {
                 visit_value(&location(name), value, visit)?;
             }

@@ -449,7 +449,7 @@ fn settings() -> Settings {
             alias: Some("east".to_owned()),
             args,
             task_env: BTreeMap::from([("FW_KEY".to_owned(), "hidden".to_owned())]),
-            passes_args_in_env: false,
+            ..Provider::default()
         }],
         ..Settings::default()
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::coordinator::{ChangeError, ChangeResponse, Request, local_process};
+use quorate_core::coordinator::{ChangeError, ChangeResponse, ReloadedFiles, Request, local_process};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::tasks::{self, StoredTasks};
 use quorate_core::records::{REVISION_CONTENT, Register, Values};
@@ -87,8 +87,12 @@ impl World {
             let files = scenario::files(&world.scenario, world.module, &world.hosts[host]);
             let mut registry = world.process(life).unwrap().coordinator.registry().clone();
             registry.set_local_specs(files.clone());
-            let request =
-                Request::Reload(files, world.read_modules(host, registry.scan_requests()), super::devices::blocks());
+            let request = Request::Reload(Box::new(ReloadedFiles {
+                specs: files,
+                module_scans: world.read_modules(host, registry.scan_requests()),
+                blocks: super::devices::blocks(),
+                machine: registry.local_config().machine().clone(),
+            }));
             let requested_at = world.now;
             let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| match result {
                 Ok(ChangeResponse::Reloaded(difference)) => world.record_reload(&difference, requested_at),

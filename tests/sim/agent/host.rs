@@ -217,7 +217,6 @@ impl World {
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,
             machine: quorate_core::registry::LocalSettings::default(),
-            auto_commit_providers: BTreeSet::new(),
             rules: self.rules,
         };
         let (files, view) = (scenario::files(&self.scenario, self.module, machine), Arc::new(cluster.view().clone()));

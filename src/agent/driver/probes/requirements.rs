@@ -34,6 +34,8 @@ pub(super) struct Requirements {
     /// Why the stored tasks cannot be decrypted. `tasks` then has only those in this agent's configuration.
     pub(super) read_error: Option<String>,
     dependencies: BTreeSet<Dependency>,
+    /// The provider blocks whose templates were searched for secrets.
+    provider_blocks: BTreeSet<String>,
 }
 
 impl Requirements {
@@ -170,7 +172,8 @@ impl RequirementsTracker {
 
     /// Whether these tasks need exactly what the previous ones needed.
     fn still_hold(&self, previous: &Requirements, tasks: &[TaskSpec], registry: &TaskRegistry) -> bool {
-        previous.tasks.len() == tasks.len()
+        previous.provider_blocks == registry.local_config().machine().providers.blocks
+            && previous.tasks.len() == tasks.len()
             && previous.tasks.iter().zip(tasks).all(|(previous, spec)| {
                 previous.spec == *spec
                     && previous.redefinition == self.redefinition(spec, registry)
@@ -198,7 +201,8 @@ impl RequirementsTracker {
         let tasks: Vec<_> = tasks.into_iter().map(|spec| self.task_requirements(spec, registry)).collect();
         let of_tasks = tasks.iter().flat_map(|task| &task.dependencies).copied();
         let dependencies = of_tasks.chain(read_error.as_ref().map(|_| Dependency::StorageKey)).collect_set();
-        Requirements { tasks, read_error, dependencies }
+        let provider_blocks = registry.local_config().machine().providers.blocks.clone();
+        Requirements { tasks, read_error, dependencies, provider_blocks }
     }
 
     fn task_requirements(&self, spec: TaskSpec, registry: &TaskRegistry) -> TaskRequirements {

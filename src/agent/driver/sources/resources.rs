@@ -57,7 +57,8 @@ impl ExistingStates {
     }
 
     async fn has_backend_state(&self, task: &TaskName) -> bool {
-        let configured_backend = self.runner.terraform.settings.backend.as_ref();
+        let settings = self.runner.terraform.settings();
+        let configured_backend = settings.backend.as_ref();
         let configured_path = match configured_backend {
             None => None,
             Some(config) if config.kind == "local" => return !config.body.is_empty(),

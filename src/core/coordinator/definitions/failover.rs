@@ -171,7 +171,7 @@ impl FailoverContext {
     fn fill_scheduler(&self, previous_registry: &TaskRegistry, state: &mut State) {
         let mut specs = state.registry.tasks();
         // API-created tasks are listed last, but used the provider first.
-        if let Some(conflict) = state.provider_conflict(specs.iter().rev()) {
+        if let Some(conflict) = state.registry.local_config().machine().provider_conflict(specs.iter().rev()) {
             error!("this agent's configuration conflicts with a task created through the API: {conflict}");
         }
         let removed = self.stored_registry.stored_tasks().keys().filter(|name| !state.registry.has(name));

@@ -55,14 +55,10 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
         format!("revision {} cannot run: {}", latest.number, rejection.reason)
     } else if let Some(missing) = state.registry.missing_value(name) {
         let leader = &state.settings.local_id;
-        let message = format!(
-            "the task's revision needs {missing}, which is missing from the configuration of the leader, {leader}"
-        );
-        if state.registry.missing_provider_block(state.registry.revision(name)?).is_some() {
-            let message = format!("{message}. Add the block, and restart that agent on its host");
-            return Some(ObstacleKind::RevisionUnusable.cleared_by("systemctl restart quorate", message));
-        }
-        message
+        format!(
+            "the task's revision needs {missing}, which is missing from the configuration of the leader, {leader}. Add it, \
+             and reload that agent"
+        )
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {

@@ -79,11 +79,12 @@ impl<'a> Context<'a> {
     /// Checks that the task does not share an `auto_commit` provider with another task.
     pub(crate) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
-        if state.settings.auto_commit_providers.is_empty() {
+        let machine = state.registry.local_config().machine();
+        if machine.auto_commit_providers.is_empty() {
             return Ok(());
         }
         let mut others = state.tasks.view().all_specs().filter(|other| !speculative::is_speculative_name(&other.name));
-        let conflict = others.find_map(|other| state.provider_conflict([other, spec]));
+        let conflict = others.find_map(|other| machine.provider_conflict([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 

@@ -156,7 +156,7 @@ impl<'a> Preparation<'a> {
         let (runner, spec) =
             (&self.standby.runner, TaskSpec { working_dir: self.dir.clone(), ..self.target.spec.clone() });
         let Work::Terraform(work) = &spec.work else { unreachable!("only module tasks are prepared") };
-        let mut settings = runner.terraform.settings.clone();
+        let mut settings = Arc::unwrap_or_clone(runner.terraform.settings());
         apply_provider_constraints(&self.target.definition, &mut settings);
         let secrets = runner.environment.read_for_init(&spec, &settings).await;
         let secrets = secrets.map_err(|cause| PrepareError::Unavailable(cause.message().to_owned()))?;

@@ -289,7 +289,7 @@ pub(in crate::runner) async fn report_orphaned(runner: &Runner, tasks: Vec<TaskS
         let working_dir = working_dir.clone();
         let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
         dirs.extend(configured_dirs.clone());
-        if !runner.state.is_cluster_stored || runner.terraform.settings.backend.is_some() {
+        if !runner.state.is_cluster_stored || runner.terraform.settings().backend.is_some() {
             join_all(dirs.into_keys().map(|dir| hold_for_orphaned_file(runner, dir))).await;
             continue;
         }
