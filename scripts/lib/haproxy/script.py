@@ -61,7 +61,7 @@ def names(*numbers: int) -> set[str]:
 
 
 def saved() -> set[str]:
-    return set(re.findall(r"^    server (\S+) \1\s*$", FILE.read_text("latin-1"), re.MULTILINE))
+    return set(re.findall(r"^    server (\S+) \1 id \d+\s*$", FILE.read_text("latin-1"), re.MULTILINE))
 
 
 def begin(*options: str, backend: str = "web", user: int = USER) -> subprocess.Popen[str]:
@@ -183,7 +183,7 @@ class ScriptChecks:
         FILE.unlink()
         FILE.symlink_to(target)
         self.expect("it follows a symbolic link", call(pool_of(1), user=0), names(1))
-        expected = head + tail + b"\r\n    server 127.0.1.1:8080 127.0.1.1:8080\r\n"
+        expected = head + tail + b"\r\n    server 127.0.1.1:8080 127.0.1.1:8080 id 715607\r\n"
         check(target.read_bytes() == expected, "script: other lines keep every byte", target.read_bytes())
         status = target.stat()
         kept = (status.st_uid, status.st_gid, status.st_mode & 0o777, set(FILE.parent.iterdir()))
