@@ -50,6 +50,26 @@ def register_unusual_instances(site: Site) -> None:
     task_wait()
 
 
+def set_up_on_old_haproxy(site: Site, page: str) -> None:
+    """Mocks HAProxy 2.5, whose version test fails, and 2.4, which has none. Both accept the files."""
+    [commands] = sections(page, "sh")["Set up HAProxy's machine"]
+    mock = site.path("/usr/local/bin/haproxy")
+    installed = [site.path(path) for path in ("/usr/local/bin/quorate-haproxy", "/etc/haproxy/haproxy.cfg")]
+    installed.append(site.path("/etc/default/haproxy"))
+
+    def state() -> object:
+        return site.master.worker(), [path.stat().st_ctime_ns for path in installed]
+
+    before = state()
+    for version, response in {"2.5": "exit 1", "2.4": "echo Usage >&2; exit 1"}.items():
+        mock.write_text(f'#!/bin/sh\nif [ "$1" = -cc ]; then {response}; fi\n')
+        mock.chmod(0o755)
+        done = subprocess.run(["bash", "-ec", commands], capture_output=True, text=True, check=False)
+        holds = done.returncode != 0 and done.stderr == "Install HAProxy 2.6 or later first.\n" and state() == before
+        check(holds, f"the commands stop on HAProxy {version}, and replace nothing", done)
+    mock.unlink()
+
+
 def set_up_again(site: Site, page: str) -> None:
     """An operator repeats the page's commands, first with a configuration that already has the backend."""
     [commands] = sections(page, "sh")["Set up HAProxy's machine"]

@@ -126,7 +126,7 @@ class Site:
             return [block for blocks in sections(page, language).values() for block in blocks]
 
         shutil.copy(script, "quorate-haproxy")
-        for name, text in zip(["lb.hcl", "haproxy.cfg", "web.cfg"], code("hcl") + code("haproxy"), strict=True):
+        for name, text in zip(["lb.hcl", "haproxy.cfg", "web.cfg"], code("hcl")[:1] + code("haproxy"), strict=True):
             Path(name).write_text(text)
         printed = "".join(map(execute, code("sh")))
         [output] = code("text")
