@@ -152,6 +152,7 @@ fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordi
     let machine = LocalSettings {
         is_clustered: settings.network.is_some(),
         working_dir: settings.runs.working_dir.clone(),
+        executor: delegation_enabled.then(|| (settings.id.clone(), settings.runs.executor.labels.clone())),
         ..LocalSettings::default()
     };
     coordinator::Settings {

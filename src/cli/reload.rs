@@ -52,9 +52,13 @@ fn render(body: &Body) -> String {
             format!("An edit that also restricts runs stops the task until then: see `quorate task show {task}`");
         lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}. {note}"))));
     }
-    for (task, agents) in
-        body.waiting.iter().filter(|(task, _)| exists(task) && !body.needs_version.contains_key(*task))
-    {
+    for (task, aliases) in body.needs_provider.iter().filter(|(task, _)| exists(task)) {
+        let reason = format!("there is no `terraform_provider` block for {}", aliases.join(", "));
+        let note = "Correct `providers` or add the block, and reload again";
+        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}. {note}"))));
+    }
+    let is_explained = |task: &String| body.needs_version.contains_key(task) || body.needs_provider.contains_key(task);
+    for (task, agents) in body.waiting.iter().filter(|(task, _)| exists(task) && !is_explained(task)) {
         let missing_note = if agents.is_empty() {
             String::new()
         } else {

@@ -10,6 +10,7 @@
 //! `records::tasks` defines the registers, `coordinator` replicates them, and `task` runs the tasks.
 
 mod adoption;
+mod aliases;
 mod candidates;
 mod comparison;
 mod index;
@@ -29,7 +30,7 @@ mod task_revision;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_cluster::collections::Sort as _;
@@ -150,6 +151,10 @@ pub struct ReloadDiff {
     pub revisions: BTreeMap<TaskName, u64>,
     /// The tasks whose files on this agent are not in effect, each with the agents that are missing those files.
     pub waiting: BTreeMap<TaskName, Vec<String>>,
+    /// The tasks whose definition on this agent waits for provider blocks, each with those aliases. Every agent finds
+    /// its own.
+    #[serde(skip)]
+    pub needs_provider: BTreeMap<TaskName, BTreeSet<String>>,
 }
 
 impl ReloadDiff {

@@ -248,7 +248,8 @@ impl Files {
         task_registry.cache_module_scans(self.module_reader.read(task_registry.scan_requests(), false).await);
         let comparison = stored.compare_files(&task_registry, self.transport.me.as_str());
         self.publish_differing_modules(&comparison.modules);
-        let reload_diff = self.send_report(comparison.report, report_seq).await.unwrap_or_default();
+        let mut reload_diff = self.send_report(comparison.report, report_seq).await.unwrap_or_default();
+        reload_diff.needs_provider = task_registry.tasks_awaiting_aliases();
         if stored.is_empty() && reply.is_none() {
             return;
         }

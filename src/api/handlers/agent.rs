@@ -36,6 +36,7 @@ pub(crate) async fn reload(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
     context.api.audit.iter().for_each(AuditTrail::reopen);
     let report = context.api.handle.send(Message::Reload).await;
     let report = report.map_err(|error| ApiError::from_rejection(StatusCode::BAD_REQUEST, error))?;
+    let needs_provider = report.reload_diff.needs_provider.into_iter();
     let body = Reloaded {
         agent: context.api.handle.cluster().view.observer.to_string(),
         leading: report.is_leader,
@@ -53,6 +54,7 @@ pub(crate) async fn reload(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
         differs: with_string_keys(&report.definition_diffs),
         needs_restart: report.needs_restart,
         needs_version: report.needs_version.into_iter().map(|(task, reason)| (task.to_string(), reason)).collect_map(),
+        needs_provider: needs_provider.map(|(task, aliases)| (task.to_string(), Vec::from_iter(aliases))).collect_map(),
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))

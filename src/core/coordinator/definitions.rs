@@ -196,6 +196,7 @@ pub(super) fn reload(
     let pending_tasks = Adoption::pending_tasks(&state.registry, &leader.agents.leader, &leader.agents);
     let mut diff =
         ReloadDiff { still_deleted, waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };
+    diff.needs_provider = state.registry.tasks_awaiting_aliases();
     // "Changed" would tell the caller that the task now runs the files in that directory.
     for task in diff.changed.extract_if(.., |task| state.registry.only_unused_directory_changed(task, &old_registry)) {
         diff.revisions.remove(&task);

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::collections::Collect as _;
+use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::TaskSpec;
@@ -23,9 +24,16 @@ pub struct LocalSettings {
     pub providers: Providers,
     /// The IDs of the providers with `auto_commit`.
     pub auto_commit_providers: BTreeSet<String>,
+    /// The agent's ID and labels, if runs are delegated.
+    pub executor: Option<(MemberId, BTreeMap<String, String>)>,
 }
 
 impl LocalSettings {
+    /// Whether this agent may execute a task's runs.
+    pub(super) fn may_run(&self, spec: &TaskSpec) -> bool {
+        self.executor.as_ref().is_none_or(|(id, labels)| spec.run.run_on.allows(id, labels))
+    }
+
     /// Describes the first `auto_commit` provider that two of these tasks share. The earlier task is treated as its
     /// owner.
     ///
@@ -64,6 +72,11 @@ impl Providers {
     /// Returns why an executor without this block rejects a run. Leaders of other releases recognize the wording.
     pub fn missing_block_reason(id: &str) -> String {
         format!("its configuration has no terraform_provider {id:?}")
+    }
+
+    /// Whether the provider in `name.alias` has any block.
+    pub(super) fn has_block_for_provider_of(&self, id: &str) -> bool {
+        self.blocks.iter().any(|block| block.split('.').next() == id.split('.').next())
     }
 
     /// Returns the providers that this task uses.

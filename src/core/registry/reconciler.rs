@@ -170,8 +170,8 @@ impl<'a> Reconciler<'a> {
         }
         let decision = self.adoption_context(name).decide_for_leader_only();
         self.apply(name, &decision);
-        // Files that wait for the cluster version must still count as a change.
-        if decision != Decision::Ignore(IgnoreReason::ClusterVersion) {
+        // Files that wait must still count as a change.
+        if !matches!(decision, Decision::Ignore(IgnoreReason::ClusterVersion | IgnoreReason::UndefinedAlias)) {
             self.assume_all_have_local_config(name);
         }
         decision
@@ -235,14 +235,25 @@ impl<'a> Reconciler<'a> {
 
     /// Updates the registry if the decision is that files take effect.
     fn apply(&mut self, name: &TaskName, decision: &Decision) {
-        if *decision == Decision::Ignore(IgnoreReason::ClusterVersion) {
-            warn!(task = name.as_str(), "the task's configuration stays pending until the cluster version is raised");
+        match decision {
+            Decision::Ignore(IgnoreReason::ClusterVersion) => {
+                warn!(
+                    task = name.as_str(),
+                    "the task's configuration stays pending until the cluster version is raised"
+                );
+            }
+            Decision::Ignore(IgnoreReason::UndefinedAlias) => {
+                self.store_pending_aliases(name, self.adoption_context(name).pending_aliases());
+            }
+            _ => {}
         }
         let Decision::Adopt(files, effect) = decision.clone() else { return };
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {
+                let pending_aliases = self.registry.pending_aliases(&revision.spec);
                 self.registry.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
+                self.store_pending_aliases(name, pending_aliases);
             }
             AdoptionEffect::Remove => {
                 self.handle_event_and_edit(name, Event::Removed(files), Task::delete);
@@ -252,6 +263,14 @@ impl<'a> Reconciler<'a> {
                 self.handle_event(name, Event::CodeHashed);
             }
         }
+    }
+
+    /// Stores the provider aliases that a task waits for, so that a later leader waits too.
+    fn store_pending_aliases(&mut self, name: &TaskName, aliases: BTreeSet<String>) {
+        for alias in aliases.difference(&self.registry.entry(name).record.pending_aliases) {
+            warn!(task = name.as_str(), "the task's configuration waits for the block terraform_provider {alias:?}");
+        }
+        self.registry.edit(name, self.leader.origin.at, |task| task.record.pending_aliases = aliases);
     }
 
     /// Records that the latest revision was created from the leader's `files`. For `with_definition`, see

@@ -1,6 +1,6 @@
 //! The stored record of one task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -73,6 +73,9 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "redeployed")]
     pub redeployed_revision: u64,
+    /// The provider aliases that a reload gave the task without their blocks. No run uses one until it has a block.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) pending_aliases: BTreeSet<String>,
     /// Fields added by later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -96,6 +99,7 @@ impl Default for TaskRecord {
             secrets: Secrets::default(),
             directory: None,
             redeployed_revision: 0,
+            pending_aliases: BTreeSet::new(),
             unknown: UnknownFields::default(),
         }
     }

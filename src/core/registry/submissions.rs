@@ -76,13 +76,15 @@ impl Submission {
         self.base.latest()
     }
 
-    /// Returns the provider aliases that a deployment adds and the leader does not define.
+    /// Returns the provider aliases that the leader does not define, and that a deployment adds or the task waits for.
     pub(crate) fn new_unknown_aliases(&self) -> impl Iterator<Item = &String> {
-        let is_new = |id: &&String| {
+        let is_new = |id: &String| {
             !matches!(self.source, Source::Rollback(_) | Source::Upgrade)
-                && self.base.desired().is_none_or(|base| base.spec.provider_aliases().all(|it| it != *id))
+                && self.base.desired().is_none_or(|base| base.spec.provider_aliases().all(|it| it != id))
         };
-        self.spec.provider_aliases().filter(is_new).filter(|id| !self.revision.providers.blocks.contains(*id))
+        self.revision
+            .aliases_without_block()
+            .filter(move |id| is_new(id) || self.base.record.pending_aliases.contains(*id))
     }
 
     /// Whether the module is read from the leader's disk instead of being uploaded.

@@ -2,6 +2,7 @@
 //! (`tests/sim/agent/stories.rs`).
 
 mod adoption;
+mod aliases;
 mod rollback;
 mod variants;
 mod version;
@@ -62,7 +63,11 @@ impl Cluster {
     }
 
     fn take_over(&mut self, agent: &str, files: &[TaskSpec]) {
-        let own = TaskRegistry::new(LocalConfig::new(files.to_vec(), LocalSettings::default()), Rules::default());
+        self.take_over_with(agent, LocalConfig::new(files.to_vec(), LocalSettings::default()));
+    }
+
+    fn take_over_with(&mut self, agent: &str, config: LocalConfig) {
+        let own = TaskRegistry::new(config, Rules::default());
         self.registry = StoredTasks::read(self.store(), &mut BTreeMap::new()).registry(&own);
         self.adoption = Adoption::default();
         (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);

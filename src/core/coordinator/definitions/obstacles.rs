@@ -24,11 +24,14 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
     let mut unsupported = unsupported_change(name, &task, state);
     let waits_for_version = unsupported.take_if(|it| it.kind == ObstacleKind::FilesWait);
+    let pending_change = pending_change_obstacle(name, &task, state)
+        .or(waits_for_version)
+        .or_else(|| undefined_alias(name, &task, state));
     for (kind, obstacle) in [
         (ObstacleKind::ClusterVersion, unsupported),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),
-        (ObstacleKind::FilesWait, pending_change_obstacle(name, &task, state).or(waits_for_version)),
+        (ObstacleKind::FilesWait, pending_change),
     ] {
         match obstacle {
             Some(obstacle) => state.tasks.obstacles().set_obstacle(name, obstacle),
@@ -59,6 +62,8 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
             "the task's revision needs {missing}, which is missing from the configuration of the leader, {leader}. Add it, \
              and reload that agent"
         )
+    } else if let Some(alias) = state.registry.alias_blocking_revision(name) {
+        format!("the task does not run, because {}", undefined_alias_message(alias, state))
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {
@@ -85,6 +90,23 @@ fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obs
             current.number
         )),
     })
+}
+
+/// Returns the obstacle for a pending change that adds a provider alias without a block.
+fn undefined_alias(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
+    let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
+    let reason = undefined_alias_message(state.registry.pending_aliases(spec).first()?, state);
+    let number = task.desired()?.number;
+    let message = format!("runs use revision {number}, because the edit in the configuration files waits: {reason}");
+    Some(ObstacleKind::FilesWait.cleared_by(RELOAD_COMMAND, message))
+}
+
+fn undefined_alias_message(alias: &str, state: &State) -> String {
+    format!(
+        "the leader, {}, has no `terraform_provider` {alias:?}, so a run would apply to the provider's default target. \
+         Correct `providers` or add the block, and reload the agents",
+        state.settings.local_id
+    )
 }
 
 /// Returns a setting that can keep a change from being applied, and in which two definitions differ.

@@ -48,6 +48,8 @@ pub enum IgnoreReason {
     StaleReading,
     /// The definition needs a higher cluster version. The change stays pending until the version is raised.
     ClusterVersion,
+    /// The definition adds a provider alias without a block. The change stays pending until the block is loaded.
+    UndefinedAlias,
 }
 
 impl AdoptionContext<'_> {
@@ -123,6 +125,11 @@ impl AdoptionContext<'_> {
             {
                 return Decision::Ignore(IgnoreReason::StaleReading);
             }
+        }
+        // A new task is created here too. Until it can run, it has no revision to keep.
+        if registry.has(name) && registry.alias_blocking_revision(name).is_none() && !self.pending_aliases().is_empty()
+        {
+            return Decision::Ignore(IgnoreReason::UndefinedAlias);
         }
         if !registry.rules.is_enabled(Rule::AdoptRevertedFiles)
             && task.revisions.iter().any(|revision| revision.files() == files)

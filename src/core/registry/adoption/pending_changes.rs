@@ -151,7 +151,10 @@ impl PendingChanges {
             previous_files.parts.contains_key(key)
                 || self.in_effect.parts.get(key).is_none_or(|in_effect| in_effect == part)
         };
-        let was_current = has_caught_up || self.is_in_effect(previous_files) && files.parts.iter().all(is_edit);
+        // A leader whose own change is held back is missing nothing, so its next edit needs no other agent either.
+        let is_ahead = self.pending.get(agent).is_some_and(|change| change.reporter_role == ReporterRole::Leader);
+        let was_current =
+            has_caught_up || is_ahead || self.is_in_effect(previous_files) && files.parts.iter().all(is_edit);
         let was_up_to_date = self.is_in_effect(previous_files) || self.are_equal(previous_files, &self.agreed);
         // An agent reports no parts while the task is deleted, so the first ones afterward show no change.
         let is_comparable = !previous_files.parts.is_empty() || previous_files.definition != files.definition;
