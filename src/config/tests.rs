@@ -571,6 +571,27 @@ fn settings_without_effect_yet_are_reported() {
 }
 
 #[test]
+fn a_provider_for_which_cts_uses_another_block_gets_a_warning() {
+    let aliased = r#"terraform_provider "fw" { alias = "fra" }"#;
+    let plain = r#"terraform_provider "fw" {}"#;
+    for (blocks, provider, warns) in [
+        ([aliased, ""], "fw", true),
+        ([aliased, plain], "fw", true),
+        ([plain, aliased], "fw", false),
+        ([aliased, plain], "fw.fra", false),
+    ] {
+        let text = format!(r#"{} task {{ name = "t" module = "a/b/c" providers = [{provider:?}] }}"#, blocks.join(" "));
+        let warnings = good(&text).metadata.warnings;
+        let help: Vec<_> = warnings.iter().filter_map(|warning| warning.help.as_deref()).collect();
+        assert_eq!(
+            help.iter().any(|help| help.contains(r#"CTS would use the first block, "fw.fra""#)),
+            warns,
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn a_cron_error_points_to_the_invalid_field() {
     let found = bad(&task("command = [\"a\"]\n condition \"schedule\" { cron = \"0 3 * ! *\" }"));
     assert_eq!(

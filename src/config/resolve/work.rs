@@ -148,7 +148,7 @@ fn check_providers<'a>(task_providers: impl Iterator<Item = &'a Spanned<String>>
     }
 }
 
-/// Warns about the providers without a block, if this agent may run the task.
+/// Warns about the providers without a block, or with another one than in CTS, if this agent may run the task.
 pub(crate) fn warn_undefined_providers(
     task: &RawTask,
     spec: &TaskSpec,
@@ -161,14 +161,24 @@ pub(crate) fn warn_undefined_providers(
     let ids: Vec<String> = settings.terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     for provider in task.providers.iter().flat_map(|list| &list.value) {
+        // For a name without an alias, CTS takes the provider's first block, even if that has an alias.
+        let first_block = settings.terraform.providers.iter().find(|block| block.name == provider.value);
+        let cts_block = first_block.filter(|block| block.alias.is_some()).map(quorate_terraform::Provider::id);
+        let cts_help =
+            cts_block.map(|id| format!("CTS would use the first block, {id:?}: to use it, list {id:?} in `providers`"));
         if !ids.contains(&provider.value.as_str()) {
             let warning =
                 Diagnostic::agent_warning(format!("no `terraform_provider` {:?} is configured", provider.value))
                     .at(&provider.span, "an empty provider block is written");
-            problems.add(match closest_match(&provider.value, &ids) {
-                Some(closest) => warning.help(format!("did you mean {closest:?}?")),
+            let suggestion = || Some(format!("did you mean {:?}?", closest_match(&provider.value, &ids)?));
+            problems.add(match cts_help.or_else(suggestion) {
+                Some(help) => warning.help(help),
                 None => warning,
             });
+        } else if let Some(help) = cts_help {
+            let message = format!("the task uses the `terraform_provider` {:?} that has no alias", provider.value);
+            let help = format!("{help}. If the task is right, move the block without an alias to the top");
+            problems.add(Diagnostic::agent_warning(message).at(&provider.span, "another block than in CTS").help(help));
         }
     }
 }
