@@ -36,7 +36,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("delegation", &["cluster", "definition", "ids", "resource_changes", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "definition", "records", "task"]), // One layer with `records`, which names its types.
     ("registry", &["definition", "revision", "rules", "task"]),
-    ("rollout", &["access", "definition", "ids", "parts", "rules"]),
+    ("rollout", &["access", "definition", "ids", "parts", "revision", "rules"]),
     ("parts", &[]),
     ("plan", &["definition", "ids", "resource_changes", "revision", "task"]),
     ("workspace", &["ids", "resource_changes", "state"]),

@@ -319,6 +319,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the task configuration on {{ $value }} agents differs from the leader's"
           runbook: docs/operations.md#quoratefilesdiffer
+      # There is no alert for quorate_config_restart_pending, because teams stage changes on purpose.
+      - alert: QuorateReloadFailed
+        expr: quorate_config_reload_failed == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} failed to reload its configuration"
+          runbook: docs/operations.md#quoratereloadfailed
 
   - name: quorate-access
     rules:

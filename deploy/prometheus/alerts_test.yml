@@ -743,6 +743,26 @@ tests:
       - eval_time: 20m
         alertname: QuorateFilesDiffer
         exp_alerts: []
+  # one agent rejected a reload, and another has staged changes
+  - interval: 30s
+    input_series:
+      - series: 'quorate_config_reload_failed{job="quorate-edge", instance="a1"}'
+        values: "1x40"
+      - series: 'quorate_config_reload_failed{job="quorate-edge", instance="a2"}'
+        values: "0x40"
+      - series: 'quorate_config_restart_pending{job="quorate-edge", instance="a2"}'
+        values: "1x40"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: QuorateReloadFailed
+        exp_alerts: []
+      - eval_time: 16m
+        alertname: QuorateReloadFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a1}
+            exp_annotations:
+              summary: "quorate-edge: a1 failed to reload its configuration"
+              runbook: docs/operations.md#quoratereloadfailed
   # the audit trail disk is full
   - interval: 30s
     input_series:

@@ -15,8 +15,8 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::health::{
-    BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages, PolledMember,
-    Shortfalls, StandbyReport, TaskScope,
+    BlockedTasks, CheckFailures, ConfigReport, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages,
+    PolledMember, Shortfalls, StandbyReport, TaskScope,
 };
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
@@ -108,6 +108,9 @@ pub struct MemberHealth {
     /// The names of the agent's `notify` blocks. Older agents omit this.
     #[serde(default)]
     pub notify: Option<Vec<String>>,
+    /// What the agent has loaded from its configuration files. Older agents omit this.
+    #[serde(default)]
+    pub config: ConfigReport,
 }
 
 impl MemberHealth {
@@ -229,6 +232,7 @@ impl MemberHealthService {
             report: Some(MemberReport::clone(&health.report)),
             fails_readiness: health.failed_checks().next().is_some(),
             notify: Some(self.notify_blocks.clone()),
+            config: ConfigReport::clone(&health.config),
             certificate_expiry: self.metrics.api_certificate().map(|validity| validity.not_after),
             registration_warning: self.registration_warning.borrow().clone(),
             slow_disk: self.views.borrow().has_slow_disk,

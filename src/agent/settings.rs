@@ -22,6 +22,8 @@ pub use quorate_run::revisions::ConfigOnDisk;
 pub trait Reload: ConfigOnDisk {
     /// Reads the configuration files. Nothing changes until [`ReloadedConfig::commit`].
     fn load(&self) -> Result<ReloadedConfig, ReloadError>;
+    /// Returns the `config check` command for the configuration files.
+    fn check_command(&self) -> String;
     /// Returns the variable files of the tasks. Each [`Self::load`] adds to this list.
     fn variable_files(&self) -> quorate_terraform::revision::VariableFiles;
 }

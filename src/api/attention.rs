@@ -3,6 +3,7 @@
 //! The list is a pure function of other API responses, so it reveals nothing that they would redact. It can also be
 //! built from an older release's responses, or from an agent's local replica while there is no leader.
 
+mod configuration;
 mod health;
 mod members;
 mod sources;

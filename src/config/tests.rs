@@ -592,6 +592,26 @@ fn a_provider_for_which_cts_uses_another_block_gets_a_warning() {
 }
 
 #[test]
+fn targets_and_windows_are_compared_by_their_resolved_values() {
+    let digests = |text: &str| good(text).blocks.digests();
+    let window = |keys: &str| format!(r#"window "w" {{ cron = "0 22 * * 6" duration = "1h" {keys} }}"#);
+    let target = |keys: &str| format!(r#"target "t" {{ {keys} }}"#);
+    let utc = window(r#"timezone = "UTC""#);
+    for (one, other, are_equal) in [
+        (target(r#"min_interval = "1s" check = "a:22""#), target(r#"min_interval = "1000ms" max_parallel = 1"#), true),
+        (target(""), target("max_parallel = 2"), false),
+        (target(""), target(r#"min_interval = "1s""#), false),
+        (utc.clone(), utc.replace("1h", "60m").replace("* 6", "* SAT").replace("UTC", "Etc/UTC"), true),
+        (utc.clone(), window("") + r#" timezone = "UTC""#, true),
+        (utc.clone(), window("") + r#" timezone = "Europe/London""#, false),
+        (utc.clone(), utc.replace("1h", "2h"), false),
+        (utc.clone(), utc.replace("* 6", "* 5,6"), false),
+    ] {
+        assert_eq!(digests(&one) == digests(&other), are_equal, "{one} and {other}");
+    }
+}
+
+#[test]
 fn a_cron_error_points_to_the_invalid_field() {
     let found = bad(&task("command = [\"a\"]\n condition \"schedule\" { cron = \"0 3 * ! *\" }"));
     assert_eq!(

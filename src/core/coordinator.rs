@@ -337,9 +337,9 @@ impl Coordinator {
         self.state.tasks.set_rollout_blocks(blocks);
     }
 
-    /// Returns the address of each target that has a `check` in this agent's configuration.
-    pub fn target_checks(&self) -> &BTreeMap<String, String> {
-        self.state.tasks.view().target_checks()
+    /// Returns the targets and windows in this agent's configuration.
+    pub fn rollout_blocks(&self) -> &RolloutBlocks {
+        self.state.tasks.view().rollout_blocks()
     }
 
     /// Returns the definitions that need a higher cluster version, each with the reason.

@@ -8,6 +8,7 @@
 //! No safety rule depends on this module.
 
 mod checks;
+mod configuration;
 mod dependency;
 mod eligibility;
 mod problem;
@@ -28,6 +29,7 @@ use quorate_proto::autopilot::Cause;
 use quorate_proto::identity::AgentRole;
 
 pub use self::checks::{CheckOutcome, DependencyChecks, StandbyReport};
+pub use self::configuration::{ConfigReport, FailedReload};
 pub use self::dependency::Dependency;
 pub use self::eligibility::{BlockedTasks, CheckFailures, Drawbacks, Eligibility, EligibilityReport, Outages};
 pub use self::problem::{Problem, ProblemKind};

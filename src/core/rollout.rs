@@ -27,6 +27,8 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
+
 pub(crate) use self::order::KeptInstances;
 pub use self::order::{ChangedInputs, ChangedInstance, DeferredChanges, InstanceChanges, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
@@ -35,6 +37,7 @@ pub use self::progress::{DependencyProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{ClosedWindow, TaskWindows, Window};
 use crate::definition::Rollout;
+use crate::revision::Digest;
 
 /// An agent's `target` and `window` blocks. Only the leader's blocks take effect, but each agent uses its own `checks`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,7 +55,20 @@ impl RolloutBlocks {
     pub fn undefined_blocks(&self, rollout: &Rollout) -> Vec<String> {
         let targets = rollout.targets.iter().filter(|name| !self.targets.contains_key(*name));
         let windows = rollout.windows().filter(|name| !self.windows.contains_key(*name));
-        targets.map(|name| format!("target {name:?}")).chain(windows.map(|name| format!("window {name:?}"))).collect()
+        targets.map(|name| label("target", name)).chain(windows.map(|name| label("window", name))).collect()
+    }
+
+    /// Hashes the resolved values of each block, so that agents can compare them. The keys are formatted like
+    /// `target "fw-1"`. A target's `check` is left out, because each agent has its own.
+    pub fn digests(&self) -> BTreeMap<String, Digest> {
+        let targets = self.targets.iter().map(|(name, Target { max_parallel, min_interval })| {
+            (label("target", name), Digest::of(&(max_parallel, min_interval)))
+        });
+        let windows = self
+            .windows
+            .iter()
+            .map(|(name, Window { cron, duration })| (label("window", name), Digest::of(&(cron.resolved(), duration))));
+        targets.chain(windows).collect_map()
     }
 
     /// Returns the hours during which a task may apply. Undefined windows are ignored.
@@ -60,4 +76,8 @@ impl RolloutBlocks {
         let lookup = |names: &BTreeSet<String>| names.iter().filter_map(|it| self.windows.get_key_value(it)).collect();
         TaskWindows { only_in: lookup(&rollout.only_in), never_in: lookup(&rollout.never_in) }
     }
+}
+
+fn label(kind: &str, name: &str) -> String {
+    format!("{kind} {name:?}")
 }

@@ -7,6 +7,7 @@ use quorate_agent::settings::{CommitReload, ConfigOnDisk, Reload, ReloadError, R
 use quorate_config::{Overrides, REPORT_WIDTH, Settings, Severity};
 use quorate_core::definition::TaskSpec;
 use quorate_core::keyring::KeyringReport;
+use quorate_core::state::shell_quote;
 use quorate_terraform::revision::VariableFiles;
 
 use super::env::Environment;
@@ -25,6 +26,7 @@ pub(super) struct ConfigReloader {
     /// The API's task parser, which also depends on the global buffer period.
     objects: TaskObjectCodec,
     variables: VariableFiles,
+    check_command: String,
 }
 
 impl ConfigReloader {
@@ -36,7 +38,13 @@ impl ConfigReloader {
         objects: TaskObjectCodec,
     ) -> Self {
         let variables = VariableFiles::from_paths(&running.metadata.variable_files);
-        Self { paths, overrides, started: running.clone().into(), manager, objects, variables }
+        let flags = paths.iter().map(|path| {
+            let flag = if path.is_dir() { "-config-dir" } else { "-config-file" };
+            let path: PathBuf = running.api.object_context.cwd.join(path).components().collect();
+            format!("{flag} {}", shell_quote(&path.to_string_lossy()))
+        });
+        let check_command = format!("quorate config check {}", flags.collect::<Vec<_>>().join(" "));
+        Self { paths, overrides, started: running.clone().into(), manager, objects, variables, check_command }
     }
 }
 
@@ -58,6 +66,10 @@ impl Reload for ConfigReloader {
         let loaded = self.read(&Environment::read());
         self.manager.ready();
         loaded
+    }
+
+    fn check_command(&self) -> String {
+        self.check_command.clone()
     }
 
     fn variable_files(&self) -> VariableFiles {

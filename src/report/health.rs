@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::health::{DependencyChecks, MemberReport};
+use quorate_core::health::{ConfigReport, DependencyChecks, MemberReport};
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct Health {
     pub dependency_checks: DependencyChecks,
     /// This agent's contribution to the cluster's health.
     pub report: Arc<MemberReport>,
+    /// What this agent has loaded from its configuration files.
+    pub config: Arc<ConfigReport>,
 }
 
 /// A condition that must hold for a change to be processed.

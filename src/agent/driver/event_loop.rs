@@ -15,6 +15,7 @@ use quorate_core::coordinator::{
     self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, ReloadedFiles, Request, Time,
 };
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
+use quorate_core::health::{ConfigReport, FailedReload};
 use quorate_core::registry::{DefinitionDiff, ModuleScans};
 use quorate_core::task::{MemberInput, RunId, TaskName};
 use quorate_guardian::{Datagram, GuardianEvent, OnDeath};
@@ -370,7 +371,10 @@ impl EventLoop {
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::CallerDisconnected(id) => coordinator.handle_caller_disconnected(id, time()),
             Completion::Reloaded(Ok(loaded), reply) => self.finish_reload(*loaded, reply),
-            Completion::Reloaded(Err(message), reply) => files::reject_reload(reply, message),
+            Completion::Reloaded(Err(message), reply) => {
+                files::reject_reload(reply, message);
+                self.publish_failed_reload();
+            }
         }
     }
 
@@ -475,17 +479,28 @@ impl EventLoop {
         let id = self.callers.next_id();
         let previous_version = coordinator.registry().version();
         coordinator.handle_request(id, Request::Reload(files.into()), time());
-        if coordinator.registry().version() != previous_version {
+        let is_accepted = coordinator.registry().version() != previous_version;
+        if is_accepted {
             report.needs_restart = config.commit.commit(&terraform, self.peer.keys.report());
             for setting in &report.needs_restart {
                 warn!(target: "quorate_agent::driver::files", setting, "configuration change needs a restart of the agent");
             }
             tools.set_settings(terraform);
             self.sources.reload(&config.inventories, coordinator.new_queries());
+            let blocks = coordinator.rollout_blocks().digests();
+            self.publisher.config =
+                ConfigReport { failed_reload: None, needs_restart: report.needs_restart.clone(), blocks }.into();
         }
         self.callers.insert(id, self.files.reload_responder(report, reply, coordinator));
         self.files.check(coordinator, false);
         self.execution.revisions.refresh_health_report(coordinator, true);
+        if is_accepted { self.publish() } else { self.publish_failed_reload() }
+    }
+
+    fn publish_failed_reload(&mut self) {
+        let failure = |check_command| FailedReload { at: clock::utc().timestamp(), check_command };
+        Arc::make_mut(&mut self.publisher.config).failed_reload = self.files.check_command().map(failure);
+        self.publish();
     }
 
     // Outputs.

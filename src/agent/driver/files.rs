@@ -103,6 +103,11 @@ impl Files {
         }
     }
 
+    /// Returns the command that checks this agent's configuration files, if it has any.
+    pub(super) fn check_command(&self) -> Option<String> {
+        Some(self.reload.as_ref()?.check_command())
+    }
+
     /// Loads the stored data and local modules that a new leader needs. Yields `None` if the agent is shutting down.
     pub(super) fn recover(
         &self,

@@ -21,6 +21,7 @@ use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::{Coordinator, Mode};
 use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks, EligibilityReport, HealthRecord};
+use quorate_core::rollout::RolloutBlocks;
 use quorate_proto::MemberId;
 use quorate_run::revisions::LocalFilesReport;
 use quorate_run::runner::Standby;
@@ -82,7 +83,7 @@ impl Probes {
             executor: executor.clone(),
             prepares_providers,
             views: views.clone(),
-            target_checks: BTreeMap::new(),
+            blocks: RolloutBlocks::default(),
         };
         let observations = SharedObservations { findings: findings_tx.clone(), record: health_record.clone(), views };
         let target_probe = TargetProbe::new(runner.clone(), observations.clone());
@@ -118,7 +119,7 @@ impl Probes {
             let has_vault = runner.environment.resolver.vault().is_ok();
             runtime::spawn(vault_probe.run_after_failures(requirements));
             runtime::spawn(async move {
-                let has_checks = |files: &LocalFiles| has_vault || !files.target_checks.is_empty();
+                let has_checks = |files: &LocalFiles| has_vault || !files.blocks.checks.is_empty();
                 if files_rx.wait_for(|files| files.as_ref().is_some_and(has_checks)).await.is_ok() {
                     tracker.run(files_rx, requirements_tx, findings_tx).await;
                 }
@@ -130,8 +131,8 @@ impl Probes {
     /// Updates the tasks and targets to check. Call this periodically.
     pub(super) fn update_tasks(&self, coordinator: &Coordinator) {
         if !self.files.is_closed() {
-            let (registry, target_checks) = (coordinator.registry().clone(), coordinator.target_checks().clone());
-            self.files.send_replace(Some(LocalFiles { registry, target_checks }));
+            let registry = coordinator.registry().clone();
+            self.files.send_replace(Some(LocalFiles { registry, blocks: coordinator.rollout_blocks().clone() }));
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{DiskFault, Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
 use quorate_core::definition::spec::Executors;
-use quorate_core::health::{Dependency, DependencyChecks, HealthVerdict};
+use quorate_core::health::{ConfigReport, Dependency, DependencyChecks, HealthVerdict};
 use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
 use quorate_proto::{Epoch, MemberId};
@@ -38,6 +38,7 @@ pub(super) struct Publisher {
     pub(super) health: watch::Sender<Health>,
     pub(super) events: Arc<EventStream>,
     pub(super) verdict: HealthVerdict,
+    pub(super) config: Arc<ConfigReport>,
     findings: DependencyChecks,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
@@ -62,6 +63,7 @@ impl Publisher {
             health: watch::Sender::new(Health::default()),
             events: Arc::default(),
             verdict: HealthVerdict::new(&peer.views.borrow(), settings.cluster.role),
+            config: ConfigReport { blocks: settings.tasks.blocks.digests(), ..ConfigReport::default() }.into(),
             findings: DependencyChecks::default(),
             metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
@@ -138,7 +140,8 @@ impl Publisher {
             self.verdict.mark_ready();
         }
         let report = self.verdict.local_report().clone();
-        self.health.send_replace(Health { dependency_checks: self.findings.clone(), report, ..health });
+        let config = self.config.clone();
+        self.health.send_replace(Health { dependency_checks: self.findings.clone(), report, config, ..health });
     }
 
     pub(super) fn set_findings(&mut self, findings: DependencyChecks) {

@@ -6,9 +6,9 @@ use quorate_cluster::member::MemberState;
 use quorate_core::health::ProblemKind;
 use quorate_core::task::ObstacleKind;
 
-use super::{format_names, health, vitals};
+use super::{configuration, format_names, health, vitals};
 use crate::bodies::{
-    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ObstacleBody,
+    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, MemberHealthBody, ObstacleBody,
     ProblemBody, Subject,
 };
 
@@ -33,25 +33,8 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
         }
     }
     problems.extend(details.vitals.iter().flat_map(|(id, health)| vitals::host_warnings(id, health)));
-    problems.extend(missing_notify_blocks(cluster, details));
+    problems.extend(configuration::problems(cluster));
     problems
-}
-
-/// Reports the agents that would not send all notifications as the leader.
-fn missing_notify_blocks(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
-    let blocks_of = |id: &String| details.vitals.get(id)?.notify.as_ref();
-    let Some(leader_blocks) = cluster.leader.as_ref().and_then(blocks_of) else { return Vec::new() };
-    let problems = cluster.members.iter().filter(|member| !member.is_witness()).filter_map(|member| {
-        let (id, blocks) = (&member.id, blocks_of(&member.id)?);
-        let missing: Vec<&String> = leader_blocks.iter().filter(|name| !blocks.contains(name)).collect();
-        let text = format!(
-            "{id} is missing the leader's `notify` blocks {}, so it would not send their notifications as the leader. Add \
-             them to its configuration and restart it",
-            format_names(&missing)
-        );
-        (!missing.is_empty()).then(|| ProblemBody::warning(AttentionKind::NotifyMissing, Subject::agent(id), text))
-    });
-    problems.collect()
 }
 
 /// Reports agents whose configured tasks differ from the cluster's definitions.

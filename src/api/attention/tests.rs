@@ -57,6 +57,35 @@ fn time_zones_are_compared_by_utc_offset_rather_than_name() {
 }
 
 #[test]
+fn a_failed_reload_and_a_pending_restart_name_their_agent() {
+    let vitals = json!({
+        "a1": {"health_score": 0, "reload_failed_at": "2026-11-09T23:30:05Z", "config_check_command": "check"},
+        "a2": {"health_score": 0, "needs_restart": ["access", "run_env"]},
+    });
+    let [failed, pending] = &list(&vitals, &[])[..] else { panic!("{:?}", list(&vitals, &[])) };
+    assert!(failed.kind == AttentionKind::ReloadFailed && failed.subject == Subject::agent("a1"), "{failed:?}");
+    assert!(
+        failed.text.contains("2026-11-09 at 23:30 UTC") && failed.command.as_deref() == Some("check"),
+        "{failed:?}"
+    );
+    assert!(pending.kind == AttentionKind::RestartPending && pending.subject == Subject::agent("a2"), "{pending:?}");
+    assert!(pending.text.contains("access, run_env"), "{pending:?}");
+}
+
+#[test]
+fn only_blocks_that_both_agents_report_are_compared() {
+    let texts = |blocks: Value| {
+        let leader = json!({"health_score": 0, "blocks": {"target \"fw\"": "1", "window \"freeze\"": "2"}});
+        let problems = list(&json!({"a1": leader, "a2": {"health_score": 0, "blocks": blocks}}), &[]);
+        problems.into_iter().map(|problem| problem.text).collect::<String>()
+    };
+    let text = texts(json!({"target \"fw\"": "1", "window \"freeze\"": "3"}));
+    assert!(text.starts_with("a2 has other values than the leader in window \"freeze\", and"), "{text}");
+    assert_eq!(texts(json!({"target \"fw\"": "1", "target \"spare\"": "4"})), "");
+    assert_eq!(texts(json!({})), "", "an older agent");
+}
+
+#[test]
 fn the_manual_lists_every_kind_of_problem() {
     let page = include_str!("../../../docs/monitoring.md");
     for kind in AttentionKind::VARIANTS {

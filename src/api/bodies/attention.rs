@@ -59,6 +59,7 @@ api_enum! {
     pub enum AttentionKind {
         Alarm = "alarm",
         Behind = "behind",
+        BlocksDiffer = "blocks-differ",
         CannotReplicate = "cannot-replicate",
         CannotWork = "cannot-work",
         Certificate = "certificate",
@@ -83,6 +84,8 @@ api_enum! {
         NotifyMissing = "notify-missing",
         Obstacle = "obstacle",
         Registration = "registration",
+        ReloadFailed = "reload-failed",
+        RestartPending = "restart-pending",
         RolledBack = "rolled-back",
         Slow = "slow",
         SlowDisk = "slow-disk",

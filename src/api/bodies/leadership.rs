@@ -76,6 +76,18 @@ pub struct MemberHealthBody {
     /// The names of the member's `notify` blocks. Absent if it is an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<Vec<String>>,
+    /// When the member's latest reload failed, RFC 3339. Absent after a successful reload or a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reload_failed_at: Option<String>,
+    /// The command that checks the files of that reload. Requires the `read` role for all tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub config_check_command: Option<String>,
+    /// The keys whose changes in the member's reloaded configuration await a restart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs_restart: Vec<String>,
+    /// A hash of the values of each target and window, under keys such as `target "fw"`. Absent if it is an older agent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocks: BTreeMap<String, String>,
 }
 
 /// The Consul witness (`witness "consul"`), which is the tiebreaker for two agents, as last read by the responding

@@ -15,7 +15,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
-use quorate_core::access::{AnonymousPolicy, Role};
+use quorate_core::access::{AnonymousPolicy, RequiredPermission, Role, Scope};
 use quorate_core::definition::duration;
 use quorate_core::health::{BlockedTasks, HealthStatus};
 use quorate_proto::MemberId;
@@ -207,6 +207,7 @@ async fn add_health_and_history(
     let (member_health, past_leaders) = tokio::join!(service.all(), service.past_leaders(&snapshot.past_leaders));
     let roles = context.handle.authorizer.admit(&call.caller.identity).map(|(_, roles)| roles).unwrap_or_default();
     let is_visible = |task: &&String| roles.allows_task(Role::Read, task);
+    let reads_all_tasks = roles.allows(&RequiredPermission::new(Role::Read, Scope::Global));
     let health_body = |health: &MemberHealth| MemberHealthBody {
         health_score: health.health_score,
         lease_left_ms: health.lease_left_ms,
@@ -221,6 +222,19 @@ async fn add_health_and_history(
         slow_disk: health.slow_disk,
         commit: health.commit.clone(),
         notify: health.notify.clone(),
+        reload_failed_at: health
+            .config
+            .failed_reload
+            .as_ref()
+            .and_then(|failure| DateTime::from_timestamp(failure.at, 0))
+            .map(rfc3339),
+        // A file may be named after a task.
+        config_check_command: match &health.config.failed_reload {
+            Some(failure) if reads_all_tasks => Some(failure.check_command.clone()),
+            _ => None,
+        },
+        needs_restart: health.config.needs_restart.clone(),
+        blocks: health.config.blocks.iter().map(|(block, digest)| (block.clone(), String::from(*digest))).collect_map(),
         differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),

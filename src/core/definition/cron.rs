@@ -122,6 +122,14 @@ impl Cron {
         &self.text
     }
 
+    /// Returns a value that is the same for two spellings of a schedule, or of its time zone. The zone is represented by
+    /// its daily offsets in one fixed year, so that the value does not depend on when it is computed. Local time counts as UTC.
+    pub(crate) fn resolved(&self) -> impl serde::Serialize {
+        const START_OF_2026: i64 = 1_767_225_600;
+        let offsets = (0..365).map(|day| self.offset(&chrono::Utc, START_OF_2026 + day * SECONDS_PER_DAY));
+        (&self.calendar, offsets.collect::<Vec<_>>())
+    }
+
     /// Returns the first scheduled time after `after`, if any. The time zone of `after` is used as local time.
     pub fn next_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
         let local_zone = after.timezone();

@@ -94,6 +94,10 @@ impl Collector for ScrapeCollector {
                 "Tasks that this agent prepares for standby, by state: ready, pending or failed; only in a cluster";
             labeled_gauge(out, "standby_tasks", help, counts)?;
         }
+        let help = "1 while the latest configuration reload of this agent has failed";
+        gauge(out, "config_reload_failed", help, &i64::from(health.config.failed_reload.is_some()))?;
+        let help = "1 while a reloaded configuration has changes that need a restart of this agent";
+        gauge(out, "config_restart_pending", help, &i64::from(!health.config.needs_restart.is_empty()))?;
         if let Ok(disk) = rustix::fs::statvfs(&sources.data_dir) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
             let help = "Space available to this agent on the data directory's file system";

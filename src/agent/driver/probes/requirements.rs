@@ -1,6 +1,6 @@
 //! The dependencies that the enabled tasks would need if this agent were the leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_cluster::View;
@@ -10,6 +10,7 @@ use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::health::{CheckedTarget, Dependency, DependencyChecks, TaskScope};
 use quorate_core::registry::TaskRegistry;
+use quorate_core::rollout::RolloutBlocks;
 use quorate_core::task::TaskName;
 use quorate_run::runner::Runner;
 use quorate_source::vault::Access;
@@ -23,8 +24,7 @@ use crate::driver::task_reader::TaskReader;
 #[derive(Clone)]
 pub(super) struct LocalFiles {
     pub(super) registry: TaskRegistry,
-    /// The address of each target that has a `check`.
-    pub(super) target_checks: BTreeMap<String, String>,
+    pub(super) blocks: RolloutBlocks,
 }
 
 /// What all enabled tasks need.
@@ -79,8 +79,8 @@ pub(super) struct RequirementsTracker {
     pub(super) executor: Option<Executor>,
     pub(super) prepares_providers: bool,
     pub(super) views: watch::Receiver<Arc<View>>,
-    /// The addresses from the latest [`LocalFiles`].
-    pub(super) target_checks: BTreeMap<String, String>,
+    /// The targets and windows from the latest [`LocalFiles`].
+    pub(super) blocks: RolloutBlocks,
 }
 
 impl RequirementsTracker {
@@ -97,11 +97,11 @@ impl RequirementsTracker {
                 changed = files_rx.changed() => if changed.is_err() { return },
                 true = async { self.views.wait_for(is_caught_up).await.is_ok() }, if !has_caught_up => has_caught_up = true,
             }
-            let Some(LocalFiles { registry: files, target_checks }) = files_rx.borrow_and_update().clone() else {
+            let Some(LocalFiles { registry: files, blocks }) = files_rx.borrow_and_update().clone() else {
                 continue;
             };
-            self.target_checks.clone_from(&target_checks);
-            let files_version = (files.version(), target_checks);
+            self.blocks = blocks;
+            let files_version = files.version();
             let (registry, read_error) = match self.reader.tasks().await {
                 Ok(stored) => (stored.registry(&files), None),
                 Err(error) => (files, Some(format!("the stored tasks cannot be decrypted: {}", error.reason()))),
@@ -189,7 +189,7 @@ impl RequirementsTracker {
 
     fn checks_for(&self, spec: &TaskSpec) -> BTreeSet<CheckedTarget> {
         let targets = spec.run.rollout.targets.iter().filter(|_| self.runs_here(spec));
-        targets.filter_map(|name| Some((name.clone(), self.target_checks.get(name)?.clone()))).collect_set()
+        targets.filter_map(|name| Some((name.clone(), self.blocks.checks.get(name)?.clone()))).collect_set()
     }
 
     fn needs_providers(&self, spec: &TaskSpec, registry: &TaskRegistry) -> bool {

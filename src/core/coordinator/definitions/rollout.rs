@@ -102,7 +102,7 @@ pub(crate) fn postpone_first_run(mut request: Request, state: &State) -> Request
 
 /// Rejects a new or changed task that has an unknown reference or creates a dependency cycle.
 pub(crate) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
-    let missing = state.tasks.view().missing_blocks(spec);
+    let missing = state.tasks.view().rollout_blocks().undefined_blocks(&spec.run.rollout);
     if !missing.is_empty() {
         let name = &spec.name;
         let missing = missing.join(" and ");

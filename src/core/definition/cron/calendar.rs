@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chrono::{Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike, Weekday};
+use serde::Serialize;
 
 /// The earliest supported year.
 pub(super) const YEAR_MIN: u32 = 1970;
@@ -12,8 +13,8 @@ pub(super) const YEAR_MAX: u32 = 2099;
 /// A set of small numbers, one bit each.
 pub(super) type Mask = u64;
 
-/// The parsed fields.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The parsed fields. Agents of different releases compare the hash of their JSON, so keep the field names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Calendar {
     pub(super) seconds: Mask,
     pub(super) minutes: Mask,
@@ -26,7 +27,7 @@ pub(super) struct Calendar {
 }
 
 /// The day-of-month field.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(super) struct MonthDays {
     /// `*` or `?` is among the entries.
     pub(super) any: bool,
@@ -38,7 +39,7 @@ pub(super) struct MonthDays {
 }
 
 /// The day-of-week field; Sunday is bit 0.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(super) struct WeekDays {
     /// `*` or `?` is among the entries.
     pub(super) any: bool,

@@ -1,6 +1,6 @@
 //! Read-only queries about tasks, for use by other modules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::cluster::version::VersionTooOld;
 use crate::definition::spec::Guards;
 use crate::definition::{Query, TaskSpec};
 use crate::hold::Hold;
-use crate::rollout::{ClosedWindow, Outputs};
+use crate::rollout::{ClosedWindow, Outputs, RolloutBlocks};
 use crate::task::assigner::NoExecutor;
 use crate::task::gate::Gate;
 use crate::task::holds::Holds;
@@ -97,13 +97,9 @@ impl<'a> TasksView<'a> {
         self.scheduler.check_version(spec)
     }
 
-    /// The targets and windows that this definition refers to and the agent's config files do not define.
-    pub(crate) fn missing_blocks(self, spec: &TaskSpec) -> Vec<String> {
-        self.scheduler.blocks.undefined_blocks(&spec.run.rollout)
-    }
-
-    pub(crate) fn target_checks(self) -> &'a BTreeMap<String, String> {
-        &self.scheduler.blocks.checks
+    /// The targets and windows in the agent's configuration.
+    pub(crate) fn rollout_blocks(self) -> &'a RolloutBlocks {
+        &self.scheduler.blocks
     }
 
     // Histories.
