@@ -48,7 +48,7 @@ BACKENDS = [
     Backend(f"{CHECKED} {SSL}", HEALTHY | {"reuses": True}, TLS),
     Backend(f"{CHECKED} send-proxy", HEALTHY, PROXY),
     Backend(f"{CHECKED} send-proxy-v2 no-send-proxy", HEALTHY, PROXY),
-    Backend(f"{CHECKED} proxy-v2-options crc32c", HEALTHY, PROXY),
+    Backend(f"{CHECKED} proxy-v2-options crc32c", {"health": {"L7OK"}}, PROXY),
     Backend(f"{CHECKED} send-proxy-v2-ssl; default-server 'ssl' verify none", HEALTHY, PROXY_AND_TLS),
     Backend(f"{CHECKED} send-proxy; default-server no-send-proxy", HEALTHY),
     Backend(f"{CHECKED} {SSL} send-proxy port {PLAIN}", HEALTHY, PROXY_AND_TLS),
