@@ -18,6 +18,7 @@ use quorate_core::health::{
     BlockedTasks, CheckFailures, ConfigReport, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages,
     PolledMember, Shortfalls, StandbyReport, TaskScope,
 };
+use quorate_core::task::TaskName;
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
@@ -89,6 +90,9 @@ pub struct MemberHealth {
     /// The tasks whose requirements the agent does not meet. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<BlockedTasks>,
+    /// The targets and windows that the agent is missing, by task. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_blocks: Option<BTreeMap<TaskName, Vec<String>>>,
     /// What the agent's latest checks could not use. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outages: Option<Outages>,
@@ -132,6 +136,7 @@ impl MemberHealth {
         let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport {
             eligibility,
             blocked,
+            missing_blocks: self.missing_blocks.map(|blocks| blocks.into_keys().collect_set()),
             failures,
             drawbacks,
             outages,
@@ -221,6 +226,7 @@ impl MemberHealthService {
         MemberHealth {
             eligibility: findings.eligibility(health.not_ready_reason.is_some()),
             blocked: Some(findings.blocked_tasks()),
+            missing_blocks: findings.missing_blocks().cloned(),
             outages: Some(findings.outages().clone()),
             failed_checks: failed_checks.collect_map(),
             standby: findings.standby().cloned(),

@@ -609,6 +609,12 @@ fn targets_and_windows_are_compared_by_their_resolved_values() {
     ] {
         assert_eq!(digests(&one) == digests(&other), are_equal, "{one} and {other}");
     }
+    let hashes: Vec<String> = digests(&(utc + &target(""))).into_values().map(String::from).collect();
+    assert_eq!(
+        hashes,
+        ["d121310162eb11c09993e3ca4357d8f4", "0ede610bb880d19eb5796f429660614b"],
+        "agents of different releases compare these"
+    );
 }
 
 #[test]

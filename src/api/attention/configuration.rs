@@ -1,6 +1,7 @@
 //! Warnings about the configuration that an agent has not loaded, or would use differently as the leader.
 
 use chrono::DateTime;
+use quorate_cluster::collections::Collect as _;
 
 use super::format_names;
 use crate::bodies::{AttentionKind, Cluster, MemberHealthBody, ProblemBody, Subject};
@@ -14,6 +15,10 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<ProblemBody> {
         let Some(health) = health_of(id) else { continue };
         problems.extend(failed_reload(id, health));
         problems.extend(pending_restart(id, health));
+        // The task's obstacle says it all for a single agent.
+        if member.voter && cluster.members.len() > 1 {
+            problems.extend(missing_blocks(id, health));
+        }
         if let Some(leader) = leader
             && !member.is_witness()
         {
@@ -45,6 +50,17 @@ fn pending_restart(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
     );
     let is_pending = !health.needs_restart.is_empty();
     is_pending.then(|| ProblemBody::warning(AttentionKind::RestartPending, Subject::agent(id), text))
+}
+
+fn missing_blocks(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
+    let tasks: Vec<&String> = health.missing_blocks.keys().collect();
+    let blocks: Vec<&String> = health.missing_blocks.values().flatten().collect_set().into_iter().collect();
+    let text = format!(
+        "{id} is missing {}, so as the leader it could not run {}. Complete its configuration, and reload it",
+        format_names(&blocks),
+        format_names(&tasks)
+    );
+    (!tasks.is_empty()).then(|| ProblemBody::warning(AttentionKind::BlocksMissing, Subject::agent(id), text))
 }
 
 /// Reports the targets and windows that both agents have, with different values.

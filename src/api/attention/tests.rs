@@ -86,6 +86,14 @@ fn only_blocks_that_both_agents_report_are_compared() {
 }
 
 #[test]
+fn a_missing_block_is_named_once_with_its_tasks() {
+    let missing = json!({"lb": ["target \"edge\""], "fw": ["target \"edge\"", "window \"freeze\""]});
+    let problems = list(&json!({"a2": {"health_score": 0, "missing_blocks": missing}}), &[]);
+    let expected = r#"a2 is missing target "edge", window "freeze", so as the leader it could not run fw, lb."#;
+    assert!(problems.len() == 1 && problems[0].text.starts_with(expected), "{problems:?}");
+}
+
+#[test]
 fn the_manual_lists_every_kind_of_problem() {
     let page = include_str!("../../../docs/monitoring.md");
     for kind in AttentionKind::VARIANTS {

@@ -60,6 +60,7 @@ api_enum! {
         Alarm = "alarm",
         Behind = "behind",
         BlocksDiffer = "blocks-differ",
+        BlocksMissing = "blocks-missing",
         CannotReplicate = "cannot-replicate",
         CannotWork = "cannot-work",
         Certificate = "certificate",

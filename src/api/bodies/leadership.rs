@@ -88,6 +88,9 @@ pub struct MemberHealthBody {
     /// A hash of the values of each target and window, under keys such as `target "fw"`. Absent if it is an older agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub blocks: BTreeMap<String, String>,
+    /// The targets and windows that the member is missing, by enabled task.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub missing_blocks: BTreeMap<String, Vec<String>>,
 }
 
 /// The Consul witness (`witness "consul"`), which is the tiebreaker for two agents, as last read by the responding

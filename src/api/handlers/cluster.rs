@@ -235,6 +235,13 @@ async fn add_health_and_history(
         },
         needs_restart: health.config.needs_restart.clone(),
         blocks: health.config.blocks.iter().map(|(block, digest)| (block.clone(), String::from(*digest))).collect_map(),
+        missing_blocks: health
+            .missing_blocks
+            .iter()
+            .flatten()
+            .map(|(task, blocks)| (task.to_string(), blocks.clone()))
+            .filter(|(task, _)| is_visible(&task))
+            .collect_map(),
         differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),

@@ -94,7 +94,9 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
         Some(Kind::DeadVoters | Kind::MissingVote) => (Section::Notes, "Voters"),
         Some(Kind::CannotWork) => (Section::Notes, "Unable"),
         Some(Kind::Certificate) => (Section::Notes, "TLS"),
-        Some(Kind::BlocksDiffer | Kind::ReloadFailed | Kind::RestartPending) => (Section::Notes, "Config"),
+        Some(Kind::BlocksDiffer | Kind::BlocksMissing | Kind::ReloadFailed | Kind::RestartPending) => {
+            (Section::Notes, "Config")
+        }
         Some(Kind::CopiesDiffer) => (Section::Notes, "Copies"),
         Some(Kind::Down) => (Section::Notes, "Down"),
         Some(Kind::Drift | Kind::DriftUnknown) => (Section::Notes, "Drift"),

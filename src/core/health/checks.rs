@@ -224,6 +224,11 @@ impl DependencyChecks {
         &self.unmet_requirements
     }
 
+    /// Returns the targets and windows that this agent is missing, by task. `None` until it has read the leader's tasks.
+    pub fn missing_blocks(&self) -> Option<&BTreeMap<TaskName, Vec<String>>> {
+        self.scope.as_ref().map(|scope| &scope.missing_blocks)
+    }
+
     /// Returns the standby status, or `None` if this agent does not prepare tasks in advance.
     pub fn standby(&self) -> Option<&StandbyReport> {
         self.standby.as_deref()

@@ -143,6 +143,9 @@ pub struct EligibilityReport {
     pub eligibility: Eligibility,
     /// The tasks that the agent cannot run. `None` if its release does not report individual tasks.
     pub blocked: Option<BlockedTasks>,
+    /// The tasks with a target or window that the agent is missing. `None` if it does not know yet, or its release does
+    /// not say.
+    pub missing_blocks: Option<BTreeSet<TaskName>>,
     /// Why the agent's checks fail.
     pub failures: CheckFailures,
     /// What breaks a tie with another voter. `None` if the agent's release breaks no ties.

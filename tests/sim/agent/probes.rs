@@ -212,6 +212,7 @@ impl World {
         let eligibility = EligibilityReport {
             eligibility: checks.eligibility(is_unavailable),
             blocked: (self.scenario.defect != Some(Defect::NoTaskIsReported)).then(|| checks.blocked_tasks()),
+            missing_blocks: checks.missing_blocks().map(|blocks| blocks.keys().cloned().collect()),
             drawbacks: (self.scenario.defect != Some(Defect::NoTieIsBroken))
                 .then(|| Drawbacks { has_slow_disk: view.has_slow_disk, ..Drawbacks::default() }),
             failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),

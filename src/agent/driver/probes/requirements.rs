@@ -139,6 +139,11 @@ impl RequirementsTracker {
                 .filter_map(|it| Some((it.name.clone(), self.lasting_checks(it, registry)?)))
                 .collect_map(),
             has_labels: self.executor.as_ref().is_some_and(|it| !it.labels.is_empty()) && tasks.iter().any(has_run_on),
+            missing_blocks: tasks
+                .iter()
+                .map(|task| (task.name.clone(), self.blocks.undefined_blocks(&task.run.rollout)))
+                .filter(|(_, blocks)| !blocks.is_empty())
+                .collect_map(),
         }
     }
 

@@ -36,8 +36,12 @@ pub(super) fn shortfalls<'a>(
         |task: &&TaskName| blocked_lists.iter().any(|it| it.has_tried_all && !it.unprepared.contains(*task));
     let unprepared: BTreeSet<&TaskName> =
         blocked_lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect_set();
-    let count_blocked = |id: &MemberId, blocked: &BlockedTasks| {
+    // A voter that does not report its missing targets and windows is no better than the leader.
+    let leader_report = known_reports.iter().find(|(id, _)| *id == leader);
+    let missing_on_leader = leader_report.and_then(|(_, report)| report.missing_blocks.as_ref());
+    let count_blocked = |id: &MemberId, report: &EligibilityReport, blocked: &BlockedTasks| {
         let mut tasks: BTreeSet<&TaskName> = blocked.as_leader.iter().collect_set();
+        tasks.extend(report.missing_blocks.as_ref().or(missing_on_leader).into_iter().flatten());
         if executors == Executors::Leader {
             tasks.extend(&blocked.as_executor);
             // A follower that has not tried is no better than one that has failed.
@@ -51,7 +55,7 @@ pub(super) fn shortfalls<'a>(
         let sites = blocked.into_iter().flat_map(|it| &it.unreadable_sites).filter(|(task, _)| exists(task));
         Shortfall {
             cannot_decrypt: blocked.is_some_and(|blocked| blocked.cannot_decrypt),
-            tasks: blocked.map_or(0, |blocked| count_blocked(id, blocked)),
+            tasks: blocked.map_or(0, |blocked| count_blocked(id, report, blocked)),
             sites: sites.map(|(_, count)| *count).fold(0, usize::saturating_add),
             fails_check: report.eligibility == Eligibility::Ineligible,
         }

@@ -195,6 +195,22 @@ fn an_unprepared_task_moves_leadership_only_to_an_agent_known_to_have_prepared_i
 }
 
 #[test]
+fn a_voter_without_the_target_or_window_of_a_task_is_passed_over() {
+    let report = |tasks: Option<&str>| EligibilityReport {
+        missing_blocks: tasks.map(|tasks| tasks.split_whitespace().map(Into::into).collect()),
+        ..missing_prerequisites(Eligible, "")
+    };
+    let [has, lacks, older] = [Some(""), Some("t"), None];
+    for executors in [Executors::Leader, Executors::Members] {
+        let mut leader = Leader { executors, ..Leader::new("a1") };
+        assert_eq!(leader.hear_reports([has, lacks, older].map(report), 30), [MarkIneligible(id("a2"))]);
+    }
+    assert_eq!(successor_of("a1", [lacks, older, has].map(report)), Some(id("a3")));
+    assert_eq!(successor_of("a1", [lacks, lacks, lacks].map(report)), None);
+    assert_eq!(successor_of("a1", [lacks, older, older].map(report)), None, "it would transfer leadership back");
+}
+
+#[test]
 fn a_delegating_leader_keeps_leadership_despite_locally_blocked_tasks() {
     let mut leader = Leader { executors: Executors::Members, ..Leader::new("a1") };
     assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| missing_prerequisites(Eligible, tasks)), 60), []);
