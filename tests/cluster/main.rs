@@ -47,6 +47,7 @@ mod overwritten;
 mod partition;
 mod pause;
 mod placement;
+mod reload;
 mod rename;
 mod replication;
 mod requests;

@@ -7,6 +7,7 @@ The agent a1 has the lowest id and the release. Needs Terraform or OpenTofu.
 
 from __future__ import annotations
 
+import itertools
 import re
 import signal
 import sys
@@ -22,6 +23,13 @@ NEW_IN_CLUSTER = 'at_rest {}\nexecutors = "members"'
 FORGETS_AT = 4_096
 #: The cluster version from which a history can have more than 100 events.
 EXTENSIBLE_RECORDS = 7
+#: A module that notes which device each apply reaches. The provider block sets `DEVICE`.
+DEVICE_MODULE = """variable "services" {}
+resource "terraform_data" "it" {
+  triggers_replace = timestamp()
+  provisioner "local-exec" { command = "echo $${DEVICE:-default} >> APPLIED" }
+}
+"""
 
 
 def require(holds: object, what: str) -> None:
@@ -235,6 +243,62 @@ class Trial:
         require(event["success"], "the release adds to the history")
         require(event["id"] in [it["id"] for it in self.lead(leader).events("device")], "the history is read back")
 
+    def new_device(self) -> None:
+        """A follower of the release needs a restart for a new provider block, and applies nothing without the block."""
+        if self.is_behind:
+            print("new_device checks nothing, because the release has an older cluster version", flush=True)
+            return
+        a1, a2, a3 = self.site.agents
+        module, applied = self.site.dir / "device", self.site.dir / "applied"
+        module.mkdir()
+        (module / "main.tf").write_text(DEVICE_MODULE.replace("APPLIED", str(applied)))
+        applied.touch()
+        devices: set[str] = set()
+
+        def has_reached_all() -> bool:
+            reached = set(applied.read_text().split())
+            require("default" not in reached, "the default device receives nothing")
+            return reached == devices
+
+        def run_all(leader: Agent) -> None:
+            applied.write_text("")
+            for device in devices:
+                leader.run_task(device)
+            require(has_reached_all(), f"{leader.id} reaches each device")
+
+        self.mix()
+        for order in itertools.permutations(self.site.agents):
+            device = f"d{len(devices)}"
+            devices.add(device)
+            blocks = f"""
+terraform_provider "terraform" {{ alias = "{device}" task_env {{ DEVICE = "{device}" }} }}
+task {{ name = "{device}" module = "{module}" providers = ["terraform.{device}"] }}
+"""
+            self.files += blocks
+            for agent in order:
+                with (agent.dir / "agent.hcl").open("a") as file:
+                    file.write(blocks)
+                needs_restart = agent.expect("POST", "/v1/cluster/reload").json()["needs_restart"]
+                require(agent is a1 or not needs_restart, f"{agent.id} needs no restart: {needs_restart}")
+            until(f"{device} to get its task", has_reached_all)
+        kinds = {problem["kind"] for problem in a2.get("/v1/attention")["problems"]}
+        new_kinds = {"reload-failed", "restart-pending", "blocks-differ", "blocks-missing"}
+        require(not kinds & new_kinds, f"the release causes no new warning: {kinds}")
+
+        a2.stop(signal.SIGKILL)
+        until("a3 to lead", lambda: self.site.leader() is a3)
+        require(has_reached_all(), "the failover changes no other device")
+        run_all(a3)
+        self.start(a2, self.new)
+        self.start(a1, self.old)
+
+        def is_eligible_again() -> bool:
+            lines = a2.log() + a3.log()
+            return any(it.get("member") == "a1" and "eligible for leadership again" in it["message"] for it in lines)
+
+        until("a1 to be eligible after its restart", is_eligible_again)
+        run_all(self.lead(a1))
+
     def way_back(self) -> None:
         """The steps of docs/upgrading.md, after more deletions than would change the format of the store."""
         self.files = command_task("kept")
@@ -257,7 +321,8 @@ class Trial:
 
 
 def main(old: Path, new: Path, names: list[str]) -> None:
-    for check in (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.long_history, Trial.way_back):
+    features = (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.long_history, Trial.new_device)
+    for check in (*features, Trial.way_back):
         if not names or check.__name__ in names:
             with Site(3) as site:
                 check(Trial(site, old, new))
