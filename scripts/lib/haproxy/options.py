@@ -69,9 +69,15 @@ def parse_ssh_command(checks: ScriptChecks) -> None:
         result = call(pool_with(str(weight)), backend=f"web {words}")
         expect_weights(checks, f"the SSH command `web {words}` sets them", result, [weight])
     checks.reset()
-    for command in ("other --weights", "any command; at all"):
+    for command in ("other", "any command; at all", "web --timeout 5"):
         result = call(pool_with("5"), "web", f"--s={HOME}/master", backend=command)
         checks.expect(f"a backend on the command line overrides `{command}`", result, names(1))
+    result = call(pool_with("5"), "web", backend="--weights")
+    expect_weights(checks, "the SSH command adds options to a backend on the command line", result, [5])
+    for command, error in {"--service shop": "belongs to service", "shop --service web": "its key is for"}.items():
+        result = call(instances_of("web", "web"), "web", backend=command)
+        holds = result.status == 1 and error in result.errors and set(checks.master.pool()) == names(1)
+        check(holds, f"script: with a backend on the command line, `{command}` changes nothing", result)
 
 
 def set_weights(checks: ScriptChecks) -> None:

@@ -56,6 +56,8 @@ BACKENDS = [
     Backend(f"{CHECKED} {SSL} send-proxy port {TLS} check-ssl", HEALTHY, PROXY_AND_TLS),
     Backend(f"{CHECKED} {SSL} check-sni port", HEALTHY, TLS),
     Backend(f"{CHECKED} agent-send ssl # send-proxy", HEALTHY),
+    Backend(f"{CHECKED} agent-check agent-port 9", HEALTHY),
+    Backend("default-server agent-check agent-port 9", {"reached": 4}),
     Backend("http-reuse always", {"reuses": True}),
     Backend("default-server pool-max-conn 0", {"reuses": False}),
     Backend(f"{OBSERVED} on-error mark-down", {"errors": 10}),

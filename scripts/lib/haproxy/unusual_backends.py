@@ -37,7 +37,8 @@ def use_cookies(checks: ScriptChecks) -> None:
         b"    cookie ROUTE insert indirect nocache # dynamic\n" + key: True,
         b"    cookie dynamic insert\n" + key: True,
         b"    cookie SESSION prefix\n": True,
-        b"    cookie ROUTE insert dynamic\n": True,
+        # The key may be in `defaults`.
+        b"    cookie ROUTE insert dynamic\n": False,
         b"    cookie ROUTE insert dynamic\n" + key: False,
         b"    # cookie ROUTE insert\n": False,
     }.items():
@@ -49,16 +50,18 @@ def use_cookies(checks: ScriptChecks) -> None:
 
 
 def use_many_options(checks: ScriptChecks) -> None:
-    """`add server` takes 64 words, of which the script needs six."""
+    """`add server` takes 64 words, of which the script needs four, and two for the ID."""
     checks.reset(b"    default-server" + b" maxqueue 9" * 28 + b" maxconn 7\n")
     result = call(pool_of(1))
     checks.expect("it adds a server with 58 words of options", result, names(1))
     [row] = checks.master.statistics().values()
     check(row["slim"] == "7" and f"id {row['sid']}\n" in FILE.read_text(), "script: HAProxy gets the last words", row)
-    checks.reset(b"    default-server" + b" maxqueue 9" * 29 + b" check\n")
+    checks.reset(b"    default-server" + b" maxqueue 9" * 30 + b"\n")
+    checks.expect("it adds a server with 60 words of options, without its ID", call(pool_of(1)), names(1))
+    checks.reset(b"    default-server" + b" maxqueue 9" * 30 + b" check\n")
     result = call(pool_of(1))
     holds = result.status == 1 and "more words than" in result.errors and saved() == names(1)
-    check(holds and not checks.master.statistics(), "script: it leaves a server with 59 words to a reload", result)
+    check(holds and not checks.master.statistics(), "script: it leaves a server with 61 words to a reload", result)
 
 
 def run(checks: ScriptChecks) -> None:
