@@ -14,21 +14,24 @@ use crate::definition::TaskSpec;
 use crate::task::TaskName;
 
 impl TaskRegistry {
-    /// Returns the aliases of a definition whose blocks this agent waits for.
+    /// Returns the aliases of a definition whose blocks this agent waits for. It waits only if it may run the task,
+    /// because any other member rejects a run whose block it is missing.
     pub(crate) fn pending_aliases(&self, spec: &TaskSpec) -> BTreeSet<String> {
+        if self.local_config.machine().may_run(spec) { self.suspect_aliases(spec) } else { BTreeSet::new() }
+    }
+
+    /// Returns the aliases of a definition that came from a reload, and have no block on this agent. A leader stores
+    /// them even if it does not wait, because the next leader may run the task.
+    pub(super) fn suspect_aliases(&self, spec: &TaskSpec) -> BTreeSet<String> {
         let machine = self.local_config.machine();
-        // Any other member rejects a run whose block it is missing.
-        if !machine.may_run(spec) {
-            return BTreeSet::new();
-        }
         let task = self.entry(&spec.name);
-        let starts_wait = |id: &String| {
+        let is_new = |id: &String| {
             self.local_config.is_reloaded_alias(&spec.name, id)
                 && machine.providers.has_block_for_provider_of(id)
                 && task.desired().is_none_or(|revision| !revision.aliases_without_block().any(|alias| alias == id))
         };
         let undefined = spec.provider_aliases().filter(|id| !machine.providers.blocks.contains(*id));
-        undefined.filter(|id| task.record.pending_aliases.contains(*id) || starts_wait(id)).cloned().collect_set()
+        undefined.filter(|id| task.record.suspect_aliases.contains(*id) || is_new(id)).cloned().collect_set()
     }
 
     /// Returns an alias that keeps a task's revision from running on this agent.

@@ -243,17 +243,17 @@ impl<'a> Reconciler<'a> {
                 );
             }
             Decision::Ignore(IgnoreReason::UndefinedAlias) => {
-                self.store_pending_aliases(name, self.adoption_context(name).pending_aliases());
+                self.store_suspect_aliases(name, self.adoption_context(name).pending_aliases());
             }
             _ => {}
         }
         let Decision::Adopt(files, effect) = decision.clone() else { return };
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {
-                let pending_aliases = self.registry.pending_aliases(&revision.spec);
+                let aliases = self.registry.suspect_aliases(&revision.spec);
                 self.registry.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
-                self.store_pending_aliases(name, pending_aliases);
+                self.store_suspect_aliases(name, aliases);
             }
             AdoptionEffect::Remove => {
                 self.handle_event_and_edit(name, Event::Removed(files), Task::delete);
@@ -265,12 +265,14 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    /// Stores the provider aliases that a task waits for, so that a later leader waits too.
-    fn store_pending_aliases(&mut self, name: &TaskName, aliases: BTreeSet<String>) {
-        for alias in aliases.difference(&self.registry.entry(name).record.pending_aliases) {
-            warn!(task = name.as_str(), "the task's configuration waits for the block terraform_provider {alias:?}");
-        }
-        self.registry.edit(name, self.leader.origin.at, |task| task.record.pending_aliases = aliases);
+    /// Stores the provider aliases that a reload gave a task without their blocks. Earlier ones stay while a rollback
+    /// could restore them.
+    fn store_suspect_aliases(&mut self, name: &TaskName, aliases: BTreeSet<String>) {
+        self.registry.edit(name, self.leader.origin.at, |Task { record, revisions }| {
+            let restorable = revisions.iter().flat_map(|revision| revision.aliases_without_block()).collect_set();
+            record.suspect_aliases.retain(|alias| restorable.contains(alias));
+            record.suspect_aliases.extend(aliases);
+        });
     }
 
     /// Records that the latest revision was created from the leader's `files`. For `with_definition`, see

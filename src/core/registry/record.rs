@@ -73,9 +73,9 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "redeployed")]
     pub redeployed_revision: u64,
-    /// The provider aliases that a reload gave the task without their blocks. No run uses one until it has a block.
+    /// The provider aliases that a reload gave the task without their blocks. No leader runs one without its block.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) pending_aliases: BTreeSet<String>,
+    pub(crate) suspect_aliases: BTreeSet<String>,
     /// Fields added by later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -99,7 +99,7 @@ impl Default for TaskRecord {
             secrets: Secrets::default(),
             directory: None,
             redeployed_revision: 0,
-            pending_aliases: BTreeSet::new(),
+            suspect_aliases: BTreeSet::new(),
             unknown: UnknownFields::default(),
         }
     }

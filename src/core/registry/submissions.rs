@@ -84,7 +84,7 @@ impl Submission {
         };
         self.revision
             .aliases_without_block()
-            .filter(move |id| is_new(id) || self.base.record.pending_aliases.contains(*id))
+            .filter(move |id| is_new(id) || self.base.record.suspect_aliases.contains(*id))
     }
 
     /// Whether the module is read from the leader's disk instead of being uploaded.

@@ -17,7 +17,13 @@ fn a_new_task_with_a_mistyped_alias_is_created_and_waits_for_the_block_or_a_corr
         assert_eq!(state(&cluster), "fw.frb waits");
         reload(&mut cluster, blocks, &[listing(provider)]);
         assert_eq!(state(&cluster), format!("{provider} has its block"));
-        assert!(cluster.registry.entry("m").record.pending_aliases.is_empty());
+        let rollback = cluster.registry.plan(&"m".into(), Source::Rollback(Some(2)), String::new(), &cluster.leader);
+        assert_eq!(rollback.unwrap().new_unknown_aliases().collect::<Vec<_>>(), ["fw.frb"]);
+
+        for number in 0..REVISIONS_MAX {
+            reload(&mut cluster, blocks, &[TaskSpec { description: number.to_string(), ..listing(provider) }]);
+        }
+        assert!(cluster.registry.entry("m").record.suspect_aliases.is_empty(), "no revision has them anymore");
     }
 }
 
@@ -102,8 +108,13 @@ fn a_leader_waits_only_for_the_block_of_a_task_that_it_may_run() {
         spec.run.run_on.ids = [executor.to_owned()].into();
         let executor = Some((MemberId::new("a1").unwrap(), BTreeMap::new()));
         cluster.reconciler().load_providers(LocalSettings { executor, ..machine("fw.hq") });
-        cluster.reload(&[spec]);
+        cluster.reload(std::slice::from_ref(&spec));
         assert_eq!(state(&cluster), expected);
+
+        for (blocks, expected) in [("fw.hq", "fw.site waits"), ("fw.hq fw.site", "fw.site has no block")] {
+            cluster.take_over_with("a4", LocalConfig::new(vec![spec.clone()], machine(blocks)));
+            assert_eq!(state(&cluster), expected, "the next leader may run the task");
+        }
     }
 }
 

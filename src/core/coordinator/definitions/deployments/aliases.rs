@@ -14,7 +14,9 @@ pub(in crate::coordinator) fn check(
     state: &mut State,
 ) -> Result<(), RegistryError> {
     let (spec, tasks) = (&submission.spec, state.tasks.view());
-    for id in submission.new_unknown_aliases() {
+    // A rollback restores a revision that may be older than the block.
+    let blocks = &state.registry.local_config().machine().providers.blocks;
+    for id in submission.new_unknown_aliases().filter(|id| !blocks.contains(*id)) {
         if tasks.may_run_locally(spec) {
             return Err(RegistryError::UndefinedAlias(spec.name.clone(), id.clone()));
         }
