@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::identity::AgentRole;
-use tracing::info;
+use tracing::{info, warn};
 
 pub(super) use self::failover::{fail_over, finish_failover};
 pub(super) use self::obstacles::unloaded_files_message;
@@ -197,10 +197,18 @@ pub(super) fn reload(
     let mut diff =
         ReloadDiff { still_deleted, waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };
     diff.needs_provider = state.registry.tasks_awaiting_aliases();
+    for (task, aliases) in &diff.needs_provider {
+        warn!(task = task.as_str(), "the task's configuration waits for the `terraform_provider` blocks {aliases:?}");
+    }
+    // A deployed task gets no revision from the files, but its runs use a new block, as they would after a restart.
+    let mut redirected = state.registry.tasks_with_new_block(&old_registry);
+    redirected.retain(|task| !diff.revisions.contains_key(task));
+    state.trigger_changed(&redirected.iter().collect::<Vec<_>>());
     // "Changed" would tell the caller that the task now runs the files in that directory.
     for task in diff.changed.extract_if(.., |task| state.registry.only_unused_directory_changed(task, &old_registry)) {
         diff.revisions.remove(&task);
     }
+    diff.changed.extend(redirected);
     // The order of the tasks may have changed.
     state.tasks.definitions().replace(state.registry.tasks(), state.time.moment());
     state.replace_watches();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
-use super::{Files, FilesReport, Task, TaskRegistry, plain_variables};
+use super::{Files, FilesReport, Task, TaskRegistry, TaskRevision, plain_variables};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::revision::{Digest, Package};
@@ -94,6 +94,18 @@ impl TaskRegistry {
         let task = self.entry(name);
         without_directory(self) == without_directory(before)
             && self.module_differs(name, &task, &self.local_config.files(name, &task).parts)
+    }
+
+    /// Returns the tasks whose revision lists a provider without a block, if this agent has loaded one since `before`.
+    pub(crate) fn tasks_with_new_block(&self, before: &Self) -> Vec<TaskName> {
+        let [loaded, previous] = [self, before].map(|registry| &registry.local_config.machine().providers);
+        let has_new_block = |revision: &TaskRevision| {
+            let is_new = |id: &String| !previous.blocks.contains(id) && !revision.providers.blocks.contains(id);
+            loaded.used_by(&revision.spec).blocks.iter().any(is_new)
+        };
+        let tasks =
+            self.tasks.iter().filter(|(_, task)| task.desired().is_some_and(|revision| has_new_block(revision)));
+        tasks.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns a task's definition from this agent's configuration, or from the revision for an API-created task.

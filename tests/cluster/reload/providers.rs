@@ -138,6 +138,23 @@ fn a_new_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
 }
 
 #[test]
+fn the_first_block_of_a_provider_reruns_a_deployed_task_that_lists_it() {
+    let mut site = with_module(Site::new(1, "calm", "5400ms", Vec::new()));
+    site[0].env.push(("DEVICE".into(), "environment".into()));
+    site.start(0);
+    site.wait_leader(0, &[0]);
+    let file = site.path().join("lb.hcl");
+    fs::write(&file, task(&site, "lb", "fra").replace("terraform.fra", "terraform")).unwrap();
+    succeeds(&site, 0, &["task", "deploy", "-auto-approve", "-task-file", file.to_str().unwrap()]);
+
+    assert!(reload(&site, 0, &block("ams")).contains("no task changed"));
+    let output = reload(&site, 0, &(block("ams") + &block("fra").replace("alias = \"fra\"", "")));
+    assert!(output.contains("changed: lb"), "{output}");
+    eventually("the device has its task", || applied(&site) == ["lb environment", "lb fra"].map(str::to_owned).into());
+    site.end();
+}
+
+#[test]
 fn a_reload_that_the_leader_rejects_adds_no_block() {
     let mut site = with_module(Site::new(1, "calm", "5400ms", Vec::new()));
     let first = r#"task { name = "first" command = ["true"] }"#;
@@ -149,8 +166,9 @@ fn a_reload_that_the_leader_rejects_adds_no_block() {
     succeeds(&site, 0, &["task", "deploy", "-auto-approve", "-task-file", file.to_str().unwrap()]);
 
     write(&site, 0, &block("fra").replace("DEVICE = \"fra", "DEVICE = \"rejected"));
+    wait_for_problems(&site, 0, &[]);
     assert!(!site.command(0, &["reload"]).status.success());
-    wait_for_problems(&site, 0, &["a1 reload-failed"]);
+    assert_eq!(problems(&site, 0)[0]["kind"], "reload-failed", "it is listed at once");
     reload(&site, 0, &(block("fra") + first + &task(&site, "lb", "fra")));
     eventually("the device has its task", || applied(&site) == ["lb fra".to_owned()].into());
     wait_for_problems(&site, 0, &[]);
