@@ -277,12 +277,14 @@ impl MemberHealthService {
     pub async fn all(&self) -> AllMemberHealth {
         let mut cached = self.cache.lock().await;
         let now = clock::now().mono;
+        let view = self.views.borrow().clone();
         if let Some((cached_at, members)) = &*cached
             && now.saturating_sub(*cached_at) < CACHE_TTL
+            // An operator checks the status right after a reload.
+            && members.get(&view.observer).is_some_and(|local| local.config == *self.health.borrow().config)
         {
             return AllMemberHealth { members: members.clone(), age: now.saturating_sub(*cached_at) };
         }
-        let view = self.views.borrow().clone();
         let peers = view.members.iter().filter(|member| {
             matches!(member.state, MemberState::Alive | MemberState::Suspect) && member.id != view.observer
         });

@@ -15,6 +15,8 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
     let ApiSettings { addr, tls, limits, access, insecure, audit, object_context: _ } = api;
     let RunSettings { working_dir, max_parallel, spare_slots, executors, executor, logs, env } = runs;
     let Reporting { log, notify, telemetry } = reporting;
+    let follows_max_parallel =
+        [runs, &reloaded.runs].iter().all(|runs| runs.executor.capacity == usize::from(runs.max_parallel));
     let comparisons = [
         ("id", *id != reloaded.id),
         ("role", running.role() != reloaded.role()),
@@ -38,7 +40,7 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
         ("max_parallel", (*max_parallel, *spare_slots) != (reloaded.runs.max_parallel, reloaded.runs.spare_slots)),
         ("executors", *executors != reloaded.runs.executors),
         ("labels", executor.labels != reloaded.runs.executor.labels),
-        ("capacity", executor.capacity != reloaded.runs.executor.capacity),
+        ("capacity", executor.capacity != reloaded.runs.executor.capacity && !follows_max_parallel),
         ("runs", *logs != reloaded.runs.logs),
         ("driver or terraform_provider", !terraform.has_same_blocks(&reloaded.terraform)),
     ];

@@ -222,6 +222,8 @@ mod tests {
             ("# nothing", r#"data_dir = "elsewhere" id = "other""#, &["id", "data_dir"][..]),
             // A restart keeps the stored ID.
             (r#"id = "a""#, "# nothing", &[]),
+            ("# nothing", "max_parallel = 3", &["max_parallel"]),
+            ("# nothing", "capacity = 3", &["capacity"]),
             ("# nothing", r#"log_format = "json""#, &["log_format"]),
             ("# nothing", r#"access { default = "read" }"#, &["access"]),
             ("# nothing", r#"run_env { set { A = "1" } }"#, &["run_env"]),

@@ -45,7 +45,8 @@ fn failed_reload(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
 
 fn pending_restart(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
     let text = format!(
-        "{id} needs a restart for its changes to {}. Restart one agent at a time, or revert the changes and reload",
+        "{id} needs a restart for its changes to {}. Run `quorate config check` and restart one agent at a time, or \
+         revert the changes and reload",
         health.needs_restart.join(", ")
     );
     let is_pending = !health.needs_restart.is_empty();
@@ -56,7 +57,8 @@ fn missing_blocks(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
     let tasks: Vec<&String> = health.missing_blocks.keys().collect();
     let blocks: Vec<&String> = health.missing_blocks.values().flatten().collect_set().into_iter().collect();
     let text = format!(
-        "{id} is missing {}, so as the leader it could not run {}. Complete its configuration, and reload it",
+        "{id} is missing {}, so as the leader it could not run {}. Unless a rollout is replacing those blocks, add them \
+         and reload it",
         format_names(&blocks),
         format_names(&tasks)
     );
