@@ -117,7 +117,10 @@ def serve_registry() -> None:
 
 
 class Receiver:
-    """The manual's webhook, on the workstation. `verified` has the kind and task of each correctly signed request."""
+    """The manual's webhook, on the workstation.
+
+    `verified` has the kind of each correctly signed request, and its task, or else its text.
+    """
 
     NAME = "hooks.example.com"
 
@@ -143,7 +146,7 @@ class Receiver:
                 signature = run("env", *map("=".join, inputs.items()), "sh", "-c", sign).split()[-1]
                 if self.headers["X-Quorate-Signature"] == f"sha256={signature}":
                     notification = json.loads(body)
-                    verified.append((notification["kind"], notification["task"]))
+                    verified.append((notification["kind"], notification.get("task") or notification["text"]))
                 self.send_response(204)
                 self.end_headers()
 
