@@ -33,6 +33,16 @@ fn haproxy_guide() {
 }
 
 #[test]
+fn haproxy_fleet() {
+    passes("scripts/suites/haproxy --fleet");
+}
+
+#[test]
+fn fleet_generator() {
+    passes("scripts/suites/haproxy --only-generator");
+}
+
+#[test]
 fn site_example() {
     passes("examples/site/run");
 }

@@ -3,11 +3,13 @@
 import fcntl
 import os
 import re
+import shlex
 import subprocess
 from pathlib import Path
 
 from ..harness import Block, until
-from ..isolated import check, run, wait_until
+from ..hosts import Host
+from ..isolated import attempt, check, run, wait_until
 from ..readme import execute, sections
 from .master import LIMIT
 from .site import BACKEND_FILE, CONSUL, Instance, Site, task_wait
@@ -84,6 +86,38 @@ def set_up_again(site: Site, page: str) -> None:
     site.check_serves("after the commands were repeated")
 
 
+def rebuild_agent_machine(site: Site) -> None:
+    """Gives a new machine only `edge/shared`, and runs the task's command there."""
+    host = Host(7, [])
+    host.run("getent passwd quorate || useradd --system quorate; rm -rf /etc/quorate; mkdir /etc/quorate")
+    execute(f"scp -r edge/shared/* root@{host.address}:/etc/quorate/")
+    host.run("chgrp -R quorate /etc/quorate && chmod -R g+rX /etc/quorate")
+    words = re.findall(r'"(.*?)"', Path("tasks/lb.hcl").read_text().partition("command =")[2].partition("]")[0])
+    _, output = attempt(
+        "ssh", host.address, f"setpriv --reuid quorate --regid quorate --init-groups {shlex.join(words)}"
+    )
+    check("quorate-haproxy: standard input" in output, "a machine that is built from edge/shared can log in", output)
+    host.power_off()
+
+
+def move_task_out_of_agent_files(site: Site, page: str) -> None:
+    """The guide of 0.7.0 put the target and the task in the agents' lb.hcl. Its reader follows the page again."""
+    run("quorate", "task", "delete", "-auto-approve", "lb")
+    until("the task is deleted", lambda: not site.api.get("/v1/cluster/tasks")["tasks"], limit=LIMIT)
+    task = re.sub(r'"-o", "UserKnownHostsFile=.*?",', "", Path("tasks/lb.hcl").read_text())
+    for host in site.agents:
+        host.run(f"""echo {shlex.quote(task)} >>/etc/quorate/lb.hcl
+            cp /etc/quorate/haproxy.hosts /etc/ssh/ssh_known_hosts; systemctl reload quorate""")
+    until("the agents' files define the task", lambda: site.api.get("/v1/cluster/tasks")["tasks"], limit=LIMIT)
+    task_wait()
+    with no_failed_request("while the task moves from the agents' files to a deployment"):
+        output = execute("".join(sections(page, "sh")["Start the task"]))
+    check("The task is new" in output, "the push deletes the old task, and the deployment creates it again", output)
+    for host in site.agents:
+        host.run("rm /etc/ssh/ssh_known_hosts")
+    run("quorate", "task", "retry", "-wait", "lb")
+
+
 def use_options_and_cookies(site: Site) -> None:
     """The operator appends lines, so they are below the servers."""
     source = "10.0.0.6"
@@ -128,13 +162,15 @@ def remove_streaming_server(site: Site) -> None:
 
 def add_and_kill_leader(site: Site, number: int) -> Instance:
     """Holds the script's lock, so that the leader dies in the middle of the run that adds the instance."""
-    wait_until("the first agent leads", lambda: site.api.get("/status/cluster")["leader"] == "a1", LIMIT)
     with site.path(BACKEND_FILE).open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         waiter = rf"-> FLOCK .*:{os.fstat(file.fileno()).st_ino} "
         instance = Instance(number)
         until("the script waits for the lock", lambda: re.search(waiter, Path("/proc/locks").read_text()), limit=LIMIT)
-        site.agents.pop(0).run("systemctl kill quorate")
+        leader = site.leader()
+        site.agents.remove(leader)
+        site.use_agent(site.agents[0])
+        leader.run("systemctl kill quorate")
     return instance
 
 
@@ -145,7 +181,8 @@ def roll_out_and_kill_leader(site: Site) -> None:
             new = add_and_kill_leader(site, number) if number == 22 else Instance(number)
             site.add(new)
             site.retire(old)
-    check(site.api.get("/status/cluster")["leader"] != "a1", "another agent finished the rollout")
+    leader = site.api.get("/status/cluster")["leader"]
+    check(leader in [host.name for host in site.agents], "another agent finished the rollout", leader)
     check(site.master.worker() == worker, "HAProxy was not reloaded")
     site.check_serves("after the rollout")
 

@@ -32,8 +32,7 @@ def run(site: Site, page: str) -> None:
         CONSUL.expect("PUT", "/v1/agent/service/register", {"Name": "shop", "ID": name} | fields)
     until("Consul lists shop", lambda: len(CONSUL.get("/v1/health/service/shop")) == len(INSTANCES), limit=LIMIT)
 
-    original = Path("lb.hcl").read_text()
-    task = original[original.index("task {") :].replace('name = "lb"', 'name = "shop"').replace('["web"]', '["shop"]')
+    task = Path("tasks/lb.hcl").read_text().replace('name = "lb"', 'name = "shop"').replace('["web"]', '["shop"]')
     before = site.path(BACKEND_FILE).read_text()
     succeeded, output = deploy(task)
     is_unchanged = site.path(BACKEND_FILE).read_text() == before

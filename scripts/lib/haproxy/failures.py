@@ -29,7 +29,7 @@ def measure_removal(site: Site) -> str:
     times = []
     with no_failed_request("while ten instances fail their checks"):
         for instance in failing:
-            time.sleep(1.5)  # Longer than min_interval, so that each failure finds the task idle.
+            time.sleep(1.5)  # So that each failure finds the task idle.
             times.append(seconds_to_leave(site, instance))
             site.retire(instance)
     total, after_consul = (

@@ -10,6 +10,7 @@ from ..harness import until
 
 # Seconds. Every wait is for something that takes a minute at most.
 LIMIT = 180
+ALL_BACKENDS = "-1"
 
 
 class Master:
@@ -37,14 +38,14 @@ class Master:
         trigger()
         until("HAProxy has a new worker", lambda: self.worker() != before, limit=LIMIT)
 
-    def statistics(self) -> dict[str, dict[str, str]]:
-        """The row of each server in the backend `web`."""
-        table = self.send("@1 show stat web 4 -1")
+    def statistics(self, backend: str = "web") -> dict[str, dict[str, str]]:
+        """The row of each server in the backend."""
+        table = self.send(f"@1 show stat {backend} 4 -1")
         if not table.startswith("# pxname"):
             raise OSError(f"HAProxy does not list its servers: {table}")
         return {row["svname"]: row for row in csv.DictReader(table.splitlines())}
 
-    def pool(self) -> dict[str, str]:
+    def pool(self, backend: str = "web") -> dict[str, str]:
         """The status of each enabled server, such as UP, without the count of checks toward another status."""
-        statuses = {name: re.sub(r" \d+/\d+$", "", row["status"]) for name, row in self.statistics().items()}
+        statuses = {name: re.sub(r" \d+/\d+$", "", row["status"]) for name, row in self.statistics(backend).items()}
         return {name: status for name, status in statuses.items() if status != "MAINT"}

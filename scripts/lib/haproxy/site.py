@@ -7,13 +7,16 @@ from typing import Any
 
 from ..harness import Api, Server, hcl, membership, until
 from ..hosts import WORKSTATION, Host, create_network
-from ..isolated import check, run, wait_until
+from ..isolated import REPO, check, isolate, run, wait_until
 from ..readme import execute, sections
 from .master import LIMIT, Master
 from .traffic import WebServer, sample
 
 CONSUL = Api("127.0.0.1:8500")
 BACKEND_FILE = "/etc/haproxy/backends/web.cfg"
+# The sections with commands. fleet.py follows the second list.
+SETUP = ["Set up HAProxy's machine", "Check the configuration", "Start the task"]
+FLEET = ["Many services", "Add a service", "Remove a service"]
 # Mocks systemctl. It runs HAProxy with the commands and variables of the unit that Debian installed.
 SYSTEMCTL = r"""#!/bin/bash -e
 touch "/run/$2.pid"
@@ -24,7 +27,7 @@ start() { (exec "$@") >>/agent.log 2>&1 & echo $! >"/run/$unit.pid"; }
 unit=$2
 if [ "$unit" = haproxy ]; then eval "export $(setting Environment)"; . /etc/default/haproxy; fi
 case "$1 $unit" in
-"start quorate") cd /var/lib/quorate
+"restart quorate") stop; cd /var/lib/quorate
     start setpriv --reuid quorate --regid quorate --init-groups env HOME="$PWD" quorate start -config-dir /etc/quorate ;;
 "reload quorate") kill -HUP "$MAINPID" ;;
 "kill quorate") kill -KILL "$MAINPID" ;;
@@ -63,8 +66,45 @@ def task_wait(*flags: str) -> None:
     run("quorate", "task", "wait", f"-timeout={LIMIT}s", *flags, "lb")
 
 
+class Balancer(Host):
+    """A machine with HAProxy and the sshd of conda-forge. Debian's would start a service on the developer's machine."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(number, [])
+        self.master = Master(self.path("/run/haproxy-master.sock"))
+        root = Path.home() / "hosts/disk/root"
+        sshd = Path(str(shutil.which("sshd"))).resolve()
+        home = sshd.parents[1]
+        mount = ["nsenter", "--target", self.pid, "--mount", "--pid", "mount", "--bind"]
+        # The host's overlay omits this machine's other file systems, and hides /root.
+        run(*mount, "-o", "X-mount.mkdir", home, f"{root}{home}")
+        # Binding the file into the host lets the test run another HAProxy version from the PATH.
+        run(*mount, str(shutil.which("haproxy")), root / "usr/sbin/haproxy")
+        key = "/etc/ssh/ssh_host_ed25519_key"
+        self.run(f"""set -e; ip route add 10.0.1.0/24 via {WORKSTATION}
+            getent passwd sshd || useradd --system sshd; mkdir -p /var/empty
+            rm -f {key} {key}.pub; ssh-keygen -q -t ed25519 -N '' -f {key}""")
+        self.sshd = self.start(f"{sshd} -D -e -f /dev/null -h {key} -o PidFile=none")
+        until("sshd listens", lambda: "Server listening" in self.log.read_text(), limit=LIMIT)
+
+    def path(self, path: str) -> Path:
+        return Path(f"/proc/{self.pid}/root{path}")
+
+    def logins(self) -> int:
+        return self.log.read_text().count("Accepted publickey")
+
+
+def isolate_site() -> Path:
+    """Starts this script again in its namespaces, with the programs that `Site` needs. Returns the current directory."""
+    work = isolate(["openssh"], {"quorate": REPO / "scripts/binary", "consul": REPO / "scripts/fetch-consul"})
+    os.chdir(work)
+    for name in [name for name in os.environ if name.startswith("CONSUL_")]:
+        del os.environ[name]
+    return work
+
+
 class Site:
-    """What the page assumes: a cluster without tasks, three instances, and a machine with HAProxy and sshd."""
+    """What the page assumes: a cluster with `edge/push`, three instances, and a machine with HAProxy and sshd."""
 
     def __init__(self, work: Path) -> None:
         create_network()
@@ -74,62 +114,55 @@ class Site:
         self.consul = Server(work / "consul", words, CONSUL.address)
         # The agent looks for its guardian in its own directory.
         (work / "found/quorate-guardian").symlink_to((work / "found/quorate").resolve().with_name("quorate-guardian"))
-        self.agents = [Host(number, ["quorate", "quorate-guardian"]) for number in (1, 2, 3)]
+        self.agents = [Host(number, ["quorate", "quorate-guardian"]) for number in (2, 3, 4)]
         key = run("quorate", "keygen").strip()
         for host in self.agents:
             self.start_agent(host, key)
-        # The first agent leads, and gets killed.
-        self.api = Api(f"{self.agents[2].address}:8558")
-        os.environ["QUORATE_HTTP_ADDR"] = f"http://{self.api.address}"
-        self.balancer = Host(5, [])
-        self.start_sshd(work)
-        self.master = Master(self.path("/run/haproxy-master.sock"))
+        self.use_agent(self.agents[0])
+        self.balancer = Balancer(5)
+        self.master = self.balancer.master
         until("Consul has started", lambda: CONSUL.get("/v1/catalog/nodes"), limit=LIMIT)
         self.instances = [Instance(number) for number in (1, 2, 3)]
         until("Consul lists the instances", lambda: len(passing()) == 3, limit=LIMIT)
         for host in self.agents:
             host.run(f"quorate ready -wait {LIMIT}s")
+        for directory in ("edge/admin", "tasks"):
+            Path(directory).mkdir(parents=True)
+        execute("".join(sections("docs/production.md", "sh")["Keep the configuration in one directory"]))
+
+    def use_agent(self, host: Host) -> None:
+        self.api = Api(f"{host.address}:8558")
+        os.environ["QUORATE_HTTP_ADDR"] = f"http://{self.api.address}"
+
+    def leader(self) -> Host:
+        name = until("the cluster has a leader", lambda: self.api.get("/status/cluster").get("leader"), limit=LIMIT)
+        return next(host for host in self.agents if host.name == name)
 
     def start_agent(self, host: Host, key: str) -> None:
         seeds = [f"{agent.address}:8559" for agent in self.agents]
         config = membership(f"{host.address}:8559", seeds, profile="calm", encrypt=key)
-        config |= {"id": f"a{self.agents.index(host) + 1}", "http_addr": "0.0.0.0:8558", "insecure": True}
+        config |= {"id": host.name, "http_addr": "0.0.0.0:8558", "insecure": True}
         config |= {"consul": {"address": f"{WORKSTATION}:8500", "service_registration": {"enabled": False}}}
         host.run("getent passwd quorate || useradd --system --home-dir /var/lib/quorate quorate")
         host.run("rm -rf /etc/quorate /var/lib/quorate; mkdir /etc/quorate; install -d -o quorate /var/lib/quorate")
         Path(f"/proc/{host.pid}/root/etc/quorate/quorate.hcl").write_text(hcl(config))
-        host.run("systemctl start quorate")
-
-    def start_sshd(self, work: Path) -> None:
-        """Runs the sshd of conda-forge, because Debian's package would start a service on the developer's machine."""
-        sshd = Path(str(shutil.which("sshd"))).resolve()
-        home = sshd.parents[1]
-        # The host's overlay omits this machine's other file systems, and hides /root.
-        mount = ["mount", "--bind", "-o", "X-mount.mkdir", str(home), f"{work}/hosts/disk/root{home}"]
-        run("nsenter", "--target", self.balancer.pid, "--mount", "--pid", *mount)
-        # Binding the file into the host lets the test run another HAProxy version from the PATH.
-        haproxy = [str(shutil.which("haproxy")), f"{work}/hosts/disk/root/usr/sbin/haproxy"]
-        run("nsenter", "--target", self.balancer.pid, "--mount", "--pid", "mount", "--bind", *haproxy)
-        key = "/etc/ssh/ssh_host_ed25519_key"
-        self.balancer.run(f"""set -e; ip route add 10.0.1.0/24 via {WORKSTATION}
-            getent passwd sshd || useradd --system sshd; mkdir -p /var/empty
-            rm -f {key} {key}.pub; ssh-keygen -q -t ed25519 -N '' -f {key}""")
-        self.balancer.start(f"{sshd} -D -e -f /dev/null -h {key} -o PidFile=none")
-        until("sshd listens", lambda: "Server listening" in self.balancer.log.read_text(), limit=LIMIT)
+        host.run("systemctl restart quorate")
 
     def path(self, path: str) -> Path:
         """A file on HAProxy's machine."""
-        return Path(f"/proc/{self.balancer.pid}/root{path}")
+        return self.balancer.path(path)
 
-    def follow(self, page: str, script: Path) -> None:
-        def code(language: str) -> list[str]:
-            return [block for blocks in sections(page, language).values() for block in blocks]
-
+    def follow(self, page: str, script: Path, routing: str = "") -> None:
+        """Follows the page up to its section on many services. `routing` is added to the frontend."""
         shutil.copy(script, "quorate-haproxy")
-        for name, text in zip(["lb.hcl", "haproxy.cfg", "web.cfg"], code("hcl")[:1] + code("haproxy"), strict=True):
-            Path(name).write_text(text)
-        printed = "".join(map(execute, code("sh")))
-        [output] = code("text")
+        names = ["edge/shared/lb.hcl", "tasks/lb.hcl", "haproxy.cfg", "web.cfg"]
+        for name, text in zip(names, sections(page, "hcl|haproxy")["Write the files"], strict=True):
+            check(f"as `{name}`" in Path(page).read_text(), f"the page says to save {name}")
+            Path(name).write_text(text + routing if name == "haproxy.cfg" else text)
+        commands = sections(page, "sh")
+        check(list(commands) == SETUP + FLEET, "every shell block of the page has a test", list(commands))
+        printed = "".join(execute(block) for heading in SETUP for block in commands[heading])
+        [output] = sections(page, "text")["Start the task"]
         check(output in printed, "the commands print the page's output", printed)
         self.await_pool()
 

@@ -1,5 +1,6 @@
 """The web servers behind HAProxy, and its clients. A client never retries."""
 
+import itertools
 import select
 import socket
 import threading
@@ -45,14 +46,14 @@ class Handler(BaseHTTPRequestHandler):
 class WebServer(ThreadingHTTPServer):
     request_queue_size = 128
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, port: int = 8080) -> None:
         self.host = host
-        self.address = f"{host}:8080"
+        self.address = f"{host}:{port}"
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.health_status = 200
         self.is_broken = False
         self.connections: set[socket.socket] = set()
-        super().__init__((host, 8080), Handler)
+        super().__init__((host, port), Handler)
         threading.Thread(target=self.serve_forever, args=[0.2], daemon=True).start()
 
     def server_bind(self) -> None:
@@ -137,10 +138,14 @@ class Client(NamedTuple):
     method: str
     path: str
     keeps_alive: bool
+    balancer: str = BALANCER
+    # The requests go to these services in turn.
+    services: Sequence[str] = ("web",)
 
     def run(self, results: Counter[str], is_over: threading.Event) -> None:
         """Counts `ok`, the errors, and keep-alive connections that close while `idle`, or are `closed` under a request."""
-        connection = connect()
+        connection = connect(self.balancer)
+        services = itertools.cycle(self.services)
         while not is_over.is_set() or not results:
             if connection.sock and select.select([connection.sock], [], [], 0)[0]:
                 results["idle"] += 1
@@ -148,7 +153,7 @@ class Client(NamedTuple):
             is_reused = connection.sock is not None
             response = None
             try:
-                response = send(connection, self.method, self.path)
+                response = send(connection, self.method, self.path, Host=f"{next(services)}.example.com")
                 response.read()
                 result = "ok"
             except UNAVAILABLE as error:

@@ -1,0 +1,4 @@
+target "{{balancer}}" {
+  check        = "{{ssh_endpoint}}"
+  max_parallel = 4
+}
