@@ -24,7 +24,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const SUPPORTED: Self = Self { min: 1, max: 11 };
+    pub const SUPPORTED: Self = Self { min: 1, max: 12 };
 
     /// Whether a member supports compact messages: [`crate::message::Renewal`], and a gossip Ack that identifies its
     /// sender by a short tag.

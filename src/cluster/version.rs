@@ -15,6 +15,7 @@
 //! | 9 | 0.5.0, commit `b70b548e` |
 //! | 10 | 0.5.0, commit `9324b33f` |
 //! | 11 | 0.6.0, 0.7.0 |
+//! | 12 | 0.8.0 |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 
@@ -118,6 +119,8 @@ pub enum Feature {
     SkippedRefresh,
     /// A task runs with its missing instances while its guard trips.
     KeptInstances,
+    /// The successes of a task's upstream tasks do not trigger it.
+    OrderOnly,
 }
 
 impl Feature {
@@ -160,6 +163,7 @@ impl Feature {
             | Self::Weights
             | Self::SkippedRefresh => 10,
             Self::KeptInstances => 11,
+            Self::OrderOnly => 12,
         }
     }
 
@@ -183,6 +187,7 @@ impl Feature {
             Self::Weights => "`weights = true`",
             Self::SkippedRefresh => "`refresh = false`",
             Self::KeptInstances => "`guard_mode = \"keep\"`",
+            Self::OrderOnly => "`order_only = true`",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",

@@ -42,7 +42,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
     assert!(refused.status == 409 && refused.body.contains("because of a3"), "{}", refused.body);
     for command in ["status", "members"] {
         let text = says(&site, 1, command);
-        assert!(text.contains("cluster version 1; held below 11 by a3"), "{text}");
+        assert!(text.contains("cluster version 1; held below 12 by a3"), "{text}");
     }
     let status = says(&site, 0, "status");
     assert!(status.contains("`at_rest` needs cluster version 5, and the cluster has 1 because of a3"), "{status}");
@@ -56,7 +56,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
 
     site.start(2);
     for number in 0..3 {
-        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 11);
+        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 12);
         assert_eq!(details(&site, number)["state_encrypted"], true);
     }
     eventually("the stored values are encrypted", || (0..3).any(|it| site[it].log().contains("re-encrypted")));

@@ -25,6 +25,7 @@ fn each_rollout_config_error_is_reported_with_its_location() {
     let cycle = task(r#"after = ["u"]"#) + r#"task { name = "u"  command = ["true"]  after = ["t"] }"#;
     let gap = task(r#"after = ["fw"]"#)
         + r#"task { name = "lb"  command = ["true"]  after = ["t"]  condition "services" { names = ["web"] } }"#;
+    let input = r#"condition "members" {}  module_input "services" { names = ["web"] }"#;
     for (text, is_ok, expected) in [
         (task(r#"targets = ["fw1"]"#), false, "there is no target \"fw1\""),
         (task(r#"never_in = ["day"]"#), false, "there is no window \"day\""),
@@ -35,6 +36,10 @@ fn each_rollout_config_error_is_reported_with_its_location() {
         (task("outputs = true"), false, "needs a task with a `module`"),
         (gap, true, "as soon as 'fw' has it, even if 't' has not run"),
         (task(r#"remove_within = "5s""#), true, "has no effect"),
+        (task(r#"order_only = true  condition "services" { names = ["web"] }"#), false, "`order_only` needs `after`"),
+        (task("order_only = true  after = []"), false, "`order_only` needs `after`"),
+        (task(r#"order_only = true  after = ["fw"]"#), false, "needs a `condition \"services\"`"),
+        (task(&format!(r#"order_only = true  after = ["fw"]  {input}"#)), false, "needs a `condition \"services\"`"),
         (cycle, false, "t after u after t"),
         (r#"target "fw-1" {}"#.to_owned(), false, "two `target` blocks"),
         (r#"target "b" { max_parallel = 0 }"#.to_owned(), false, "must be 1 or more"),

@@ -293,7 +293,7 @@ REPEATS = 'condition "members" {}\n drift {\n every = "10s"\n action = "correct"
 
 def cluster_version(program: Path) -> int:
     """The newest cluster version of a program, known by a command or setting that came with it."""
-    for version, settings in ((11, 'guard_mode = "block"'), (10, REPEATS)):
+    for version, settings in ((12, "order_only = false"), (11, 'guard_mode = "block"'), (10, REPEATS)):
         with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
             file.write(f'task {{\n name = "t"\n command = ["true"]\n {settings}\n}}\n')
             file.flush()

@@ -23,6 +23,8 @@ NEW_IN_CLUSTER = 'at_rest {}\nexecutors = "members"'
 FORGETS_AT = 4_096
 #: The cluster version from which a history can have more than 100 events.
 EXTENSIBLE_RECORDS = 7
+#: The cluster version of 0.6.0 and 0.7.0.
+KEPT_INSTANCES = 11
 #: A module that notes which device each apply reaches. The provider block sets `DEVICE`.
 DEVICE_MODULE = """variable "services" {}
 resource "terraform_data" "it" {
@@ -196,12 +198,14 @@ class Trial:
 
     def repeats(self) -> None:
         """A task is not stored or run while an agent would ignore a setting, or take its repeats for drift checks."""
+        self.files = command_task("first")
         leader = self.mix()
         file = self.site.dir / "repeats.hcl"
         # Below version 7, every deployment is refused, whatever its settings.
         submit = ("task", "deploy" if self.old_version >= 7 else "create", "-auto-approve", "-task-file", str(file))
         on_web = 'command = ["true"]\n condition "services" { names = ["web"] }'
         for settings, key, since in (
+            (f'{on_web}\n after = ["first"]\n order_only = true', "`order_only", 12),
             (f'{on_web}\n min_instances = 1\n guard_mode = "keep"', "`guard_mode", 11),
             (f"{on_web}\n changes = true", "`changes", 10),
             ('command = ["true"]\n condition "services" { names = ["web"] weights = true }', "`weights", 10),
@@ -245,8 +249,8 @@ class Trial:
 
     def new_device(self) -> None:
         """A follower of the release needs a restart for a new provider block, and applies nothing without the block."""
-        if self.is_behind:
-            print("new_device checks nothing, because the release has an older cluster version", flush=True)
+        if self.old_version < KEPT_INSTANCES:
+            print("new_device checks nothing, because the release is older than 0.6.0", flush=True)
             return
         a1, a2, a3 = self.site.agents
         module, applied = self.site.dir / "device", self.site.dir / "applied"

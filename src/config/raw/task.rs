@@ -58,6 +58,7 @@ raw! {
         remove_within: Duration = "remove_within",
         never_in: Vec<Spanned<String>> = "never_in",
         after: Vec<Spanned<String>> = "after",
+        order_only: bool = "order_only",
         outputs: bool = "outputs",
         buffer_period: RawBuffer = "buffer_period",
         working_dir: String = "working_dir",

@@ -6,7 +6,7 @@ use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Rollout;
 use quorate_core::definition::duration::show;
-use quorate_core::definition::spec::{ModuleInput, TaskSpec, Work};
+use quorate_core::definition::spec::{Condition, ModuleInput, TaskSpec, Work};
 use quorate_core::rollout::chain::{ChainError, Chains, has_instances};
 use quorate_core::rollout::{RolloutBlocks, Target, Window};
 
@@ -40,7 +40,7 @@ pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut D
 }
 
 /// Resolves a task's targets, windows, dependencies and parallelism.
-pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> Rollout {
+pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems: &mut Diagnostics) -> Rollout {
     if let Some(setting) = task.parallelism.as_ref().filter(|it| it.value == 0) {
         let diagnostic =
             Diagnostic::error("`parallelism` must be 1 or more").at(&setting.span, "nothing could be applied");
@@ -60,9 +60,24 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> R
         only_in: names(task.only_in.as_ref()),
         never_in: names(task.never_in.as_ref()),
         after: names(task.after.as_ref()),
+        order_only: order_only(task, condition, problems),
         outputs: outputs.is_some(),
         remove_within: task.remove_within.as_ref().map(|it| it.value),
     }
+}
+
+/// Whether `order_only` is set. Such a task needs tasks to follow, and instances of its own that trigger it.
+fn order_only(task: &RawTask, condition: &Condition, problems: &mut Diagnostics) -> bool {
+    let Some(raw) = task.order_only.as_ref().filter(|raw| raw.value) else { return false };
+    if task.after.as_ref().is_none_or(|after| after.value.is_empty()) {
+        let diagnostic = Diagnostic::error("`order_only` needs `after`").at(&raw.key, "this task follows no other");
+        problems.add(diagnostic.help("remove it, or add for example after = [\"firewall\"]"));
+    } else if condition.services().next().is_none() {
+        let diagnostic = Diagnostic::error("`order_only` needs a `condition \"services\"`");
+        let help = "remove it, so that each upstream success triggers the task, or add that condition";
+        problems.add(diagnostic.at(&raw.key, "this task watches no instances").help(help));
+    }
+    true
 }
 
 /// Resolves `module_input "outputs"`, which passes other tasks' Terraform outputs to this task.

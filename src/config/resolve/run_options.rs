@@ -40,7 +40,7 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         sensitive: sensitive_variable_names(task, work, problems),
         revokes_secrets: task.policy.iter().flat_map(|policy| &policy.value.revoke_secrets).any(|it| it.value),
         review: review(task, work, problems),
-        rollout: super::rollout::task(task, work, problems),
+        rollout: super::rollout::task(task, work, condition, problems),
         drift: drift(task, work, condition, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
         applies_unchanged: applies_unchanged(task, work, problems),

@@ -29,6 +29,9 @@ pub struct Rollout {
     /// The tasks that run before this one.
     #[serde(skip_serializing_if = "is_default")]
     pub after: BTreeSet<TaskName>,
+    /// Whether `after` only orders the instances, so that an upstream success does not trigger the task.
+    #[serde(skip_serializing_if = "is_default")]
+    pub order_only: bool,
     /// Whether to store the task's outputs even if no task consumes them.
     #[serde(skip_serializing_if = "is_default")]
     pub outputs: bool,
@@ -58,6 +61,7 @@ impl fmt::Display for Rollout {
         }
         let keys = [
             format_list("after", &self.after),
+            self.order_only.then(|| "order only".to_owned()),
             format_list("removes within", self.remove_within.map(duration::show)),
             format_list("targets", &self.targets),
             format_list("only in", &self.only_in),

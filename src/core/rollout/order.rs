@@ -122,7 +122,7 @@ pub struct ChangedInputs {
     pub outputs_changed: bool,
     /// Whether a query started or stopped falling back to its last applied instances.
     pub fallbacks_changed: bool,
-    /// Whether an earlier task has a new successful run.
+    /// Whether an earlier task has a new successful run that triggers this task.
     pub is_due: bool,
 }
 
@@ -193,7 +193,7 @@ impl RolloutOrder {
         }
         while let Some((task, position)) = positions.pop_first() {
             let is_new = !self.nodes.contains_key(&task);
-            let upstream_successes = self.successes(&position.after);
+            let upstream_successes = self.triggering_successes(&position);
             let node = self.nodes.entry(task.clone()).or_default();
             node.position = position;
             if is_new {
@@ -251,7 +251,7 @@ impl RolloutOrder {
         let attempt = ChainAttempt {
             run,
             instances,
-            upstream_successes: self.successes(&node.position.after),
+            upstream_successes: self.triggering_successes(&node.position),
             outputs: None,
             hashes,
             keeps_baseline: kept.is_some(),
@@ -318,7 +318,7 @@ impl RolloutOrder {
                 now,
             };
             let evaluation =
-                self.nodes.get(&task).map(|node| (chooser.choose(node), self.successes(&node.position.after)));
+                self.nodes.get(&task).map(|node| (chooser.choose(node), self.triggering_successes(&node.position)));
             let fallbacks_changed = changed_pools.contains(&task);
             let mut changed = ChangedInputs { task, fallbacks_changed, ..ChangedInputs::default() };
             // A task that leaves its chain receives the changes that were deferred.
@@ -441,9 +441,10 @@ impl RolloutOrder {
     /// Whether both tasks have a run pending because of the same successful run of an earlier task.
     pub fn share_pending_trigger(&self, task: &str, other: &str) -> bool {
         let Some((node, other)) = self.nodes.get(task).zip(self.nodes.get(other)) else { return false };
-        let shared = &node.position.after & &other.position.ancestors;
-        has_new_success(&self.successes(&shared), &node.progress.handled_successes)
-            && has_new_success(&self.successes(&other.position.after), &other.progress.handled_successes)
+        let mut shared = self.triggering_successes(&node.position);
+        shared.retain(|task, _| other.position.ancestors.contains(task));
+        has_new_success(&shared, &node.progress.handled_successes)
+            && has_new_success(&self.triggering_successes(&other.position), &other.progress.handled_successes)
     }
 
     /// Returns the earlier task that blocks a task's first apply. The task's applied instances are unknown, so any
@@ -467,10 +468,10 @@ impl RolloutOrder {
         self.nodes.get(task).filter(|node| node.has_unknown_instances())?.choice.as_ref()?.undecided_upstream.as_ref()
     }
 
-    /// Whether an earlier task has succeeded since this task's latest attempt started.
+    /// Whether an earlier task's success has triggered this task since its latest attempt started.
     pub fn has_pending_trigger(&self, task: &str) -> bool {
         self.nodes.get(task).is_some_and(|node| {
-            has_new_success(&self.successes(&node.position.after), node.progress.preceding_successes())
+            has_new_success(&self.triggering_successes(&node.position), node.progress.preceding_successes())
         })
     }
 
@@ -478,7 +479,7 @@ impl RolloutOrder {
     pub fn must_run(&self, task: &str) -> bool {
         self.nodes.get(task).is_some_and(|node| {
             node.is_missing_outputs()
-                || has_new_success(&self.successes(&node.position.after), &node.progress.handled_successes)
+                || has_new_success(&self.triggering_successes(&node.position), &node.progress.handled_successes)
         })
     }
 
@@ -577,9 +578,14 @@ impl RolloutOrder {
         }
     }
 
-    /// Returns the latest successful run of each of these tasks.
-    fn successes(&self, tasks: &BTreeSet<TaskName>) -> BTreeMap<TaskName, RunId> {
-        tasks.iter().filter_map(|task| Some((task.clone(), self.nodes.get(task)?.progress.success?))).collect_map()
+    /// Returns the runs that a task must follow with a run of its own: the latest success of each task in `after`, or
+    /// with `order_only` the latest one that changed the outputs that it consumes.
+    fn triggering_successes(&self, position: &ChainPosition) -> BTreeMap<TaskName, RunId> {
+        let (tasks, run): (_, fn(&DependencyProgress) -> Option<RunId>) = match &position.triggering_outputs {
+            Some(producers) => (producers, |progress| progress.outputs_changed_by),
+            None => (&position.after, |progress| progress.success),
+        };
+        tasks.iter().filter_map(|task| Some((task.clone(), run(&self.nodes.get(task)?.progress)?))).collect_map()
     }
 
     fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut DependencyProgress)) {

@@ -47,6 +47,9 @@ pub struct DependencyProgress {
     pub(super) success: Option<RunId>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) outputs: Option<Arc<Outputs>>,
+    /// The latest successful apply that changed `outputs`. A leader before cluster version 12 does not update it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) outputs_changed_by: Option<RunId>,
     /// The successful runs of earlier tasks that this task has already run after.
     #[serde(skip_serializing_if = "is_default")]
     #[serde(rename = "served")]
@@ -223,6 +226,9 @@ impl DependencyProgress {
         }
         if effect == Effect::Applied {
             self.success = Some(attempt.run);
+            if self.outputs != attempt.outputs {
+                self.outputs_changed_by = Some(attempt.run);
+            }
             self.outputs = attempt.outputs;
         }
         if effect != Effect::None {

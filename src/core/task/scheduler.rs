@@ -79,6 +79,7 @@ pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
         (spec.services().any(Services::has_weights), Feature::Weights),
         (spec.run.skips_refresh, Feature::SkippedRefresh),
         (spec.run.keeps_instances, Feature::KeptInstances),
+        (spec.run.rollout.order_only, Feature::OrderOnly),
     ];
     features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
 }

@@ -208,6 +208,12 @@ impl Scenario {
     pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
     pub(super) const DEVICES: Self = Self { name: "agent-devices", ..Self::MIXED };
     pub(super) const DEVICES_DELEGATED: Self = Self { name: "agent-devices-delegated", ..Self::DELEGATED };
+    /// Only their own instances trigger the balancer and the name server.
+    const DEVICES_ORDER_ONLY: Self = Self {
+        name: "agent-devices-order-only",
+        mutate_task: |task| task.run.rollout.order_only = task.module().is_some() && !task.run.rollout.after.is_empty(),
+        ..Self::MIXED
+    };
     /// A scenario whose tasks and faults are defined in `blips`.
     pub(super) const BLIPS: Self = Self { name: "agent-blips", faults: &[], ..Self::MIXED };
     pub(super) const BLIPS_DELEGATED: Self = Self { name: "agent-blips-delegated", delegates: true, ..Self::BLIPS };
@@ -285,6 +291,7 @@ impl Scenario {
         Self::BACKENDS,
         Self::DEVICES,
         Self::DEVICES_DELEGATED,
+        Self::DEVICES_ORDER_ONLY,
         Self::ONE_FAULT_SINGLE,
         Self::EDITIONS,
         Self::EDITIONS_DELEGATED,
@@ -476,7 +483,7 @@ impl Scenario {
     }
 
     pub(super) fn has_devices(&self) -> bool {
-        [Self::DEVICES.name, Self::DEVICES_DELEGATED.name, Self::DEVICES_SPECULATIVE.name].contains(&self.name)
+        self.name.starts_with(Self::DEVICES.name)
     }
 
     pub(super) fn speculates(&self) -> bool {

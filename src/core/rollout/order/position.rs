@@ -13,6 +13,8 @@ use crate::rollout::chain::Chains;
 #[derive(Debug, Default)]
 pub(super) struct ChainPosition {
     pub(super) after: BTreeSet<TaskName>,
+    /// With `order_only`, the tasks whose outputs this task consumes. Changes to those trigger it, instead of `after`.
+    pub(super) triggering_outputs: Option<BTreeSet<TaskName>>,
     /// All tasks that `after` orders before this task, directly or transitively.
     pub(super) ancestors: BTreeSet<TaskName>,
     /// The tasks whose outputs this task consumes, and their ancestors.
@@ -46,6 +48,7 @@ pub(super) fn chain_positions(
     for task in tracked_tasks() {
         let position = ChainPosition {
             after: task.run.rollout.after.clone(),
+            triggering_outputs: task.run.rollout.order_only.then(|| task.output_dependencies().cloned().collect_set()),
             ancestors: chains.upstream_tasks(task).map(|ancestor| ancestor.name.clone()).collect_set(),
             queries: tracked_queries(task),
             is_pool: is_pool(task),

@@ -6,6 +6,7 @@ mod incremental;
 mod keep;
 mod next;
 mod order;
+mod order_only;
 mod outages;
 mod outputs;
 mod pools;
