@@ -16,6 +16,7 @@ mod readiness;
 mod record;
 mod report;
 mod scope;
+mod ssh_keys;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ pub use self::readiness::{EligibilityGate, ExpectedWork};
 pub use self::record::{HealthRecord, PolledMember};
 pub use self::report::{CertificateValidity, Duty, MemberReport, Observations, Shortfalls, WitnessAccess};
 pub use self::scope::TaskScope;
+pub use self::ssh_keys::KeyChecks;
 pub use self::targets::{CheckedTarget, FailedRuns, TargetChecks, UnreachableReports};
 pub use self::verdict::HealthVerdict;
 use crate::cluster::View;

@@ -88,7 +88,7 @@ impl Probes {
         let observations = SharedObservations { findings: findings_tx.clone(), record: health_record.clone(), views };
         let target_probe = TargetProbe::new(runner.clone(), observations.clone());
         runtime::spawn(run_probe(target_probe, requirements.clone(), findings_tx.clone()));
-        let vault_probe = VaultProbe::new(runner.clone(), observations);
+        let vault_probe = VaultProbe::new(runner.clone(), observations.clone());
         if let Some(member_health) = member_health {
             if prepares_providers {
                 let dir = runner.terraform.standby_dir.clone();
@@ -107,8 +107,7 @@ impl Probes {
                 runtime::spawn(run_probe(probe, requirements.clone(), findings_tx.clone()));
             }
             runtime::spawn(repoll::run(registry.clone(), requirements.clone(), peer.views.clone()));
-            let machine_probe =
-                MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), findings_tx.clone());
+            let machine_probe = MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), observations);
             runtime::spawn(run_probe(machine_probe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(ProcessProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(vault_probe, requirements.clone(), findings_tx.clone()));

@@ -10,7 +10,9 @@ use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::{BlockedTasks, Dependency, Duty, Eligibility, ExpectedWork, Observations, Outages, Shortfalls, TaskScope};
+use super::{
+    BlockedTasks, Dependency, Duty, Eligibility, ExpectedWork, KeyChecks, Observations, Outages, Shortfalls, TaskScope,
+};
 use crate::ids::TaskName;
 
 /// The released log target of the check results.
@@ -79,7 +81,7 @@ pub struct DependencyChecks {
     unfinished: BTreeSet<Dependency>,
     /// The tasks whose stored state is too new for this agent's Terraform.
     newer_states: Arc<Vec<String>>,
-    /// What this agent tells the others about devices and secrets.
+    /// What this agent tells the others about devices, secrets and SSH keys.
     observations: Observations,
     outages: Outages,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
@@ -106,6 +108,7 @@ impl DependencyChecks {
         }
         if !dependencies.contains(&Dependency::WorkingDir) {
             self.unmet_requirements = Arc::default();
+            self.observations.readable_keys.clear();
         }
         if !dependencies.contains(&Dependency::Target) {
             self.observations.set_targets(Observations::default());
@@ -193,6 +196,12 @@ impl DependencyChecks {
     pub fn observe_missing_secrets(&mut self, tasks: BTreeSet<TaskName>) -> bool {
         self.by_dependency.contains_key(&Dependency::Vault)
             && replace(&mut self.observations.tasks_without_secret, tasks)
+    }
+
+    /// Records the SSH keys that this agent reads.
+    pub fn observe_keys(&mut self, keys: KeyChecks) -> bool {
+        self.by_dependency.contains_key(&Dependency::WorkingDir)
+            && replace(&mut self.observations.readable_keys, keys.readable)
     }
 
     /// Records the targets whose latest check failed.

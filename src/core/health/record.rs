@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::eligibility::EligibilityReport;
 use super::report::{Duty, MemberReport, Observations};
+use super::ssh_keys::KeyChecks;
 use super::targets::UnreachableReports;
-use crate::cluster::View;
+use crate::cluster::settings::LeadershipMode;
 use crate::cluster::view::MemberView;
+use crate::cluster::{Feature, View};
 
 /// The maximum number of entries, which keeps the record small in a large cluster.
 const ENTRIES_MAX: usize = 64;
@@ -110,6 +112,19 @@ impl HealthRecord {
     /// Returns what the other live members have observed.
     pub fn peer_observations(&self, view: &View) -> Observations {
         Observations::union(self.peer_reports(view).map(|(_, report)| report))
+    }
+
+    /// Starts a pass over this agent's SSH keys. A starting agent knows the other reports once it has read a record from
+    /// the current leader, if the cluster publishes one.
+    pub fn key_checks(&self, view: &View) -> KeyChecks {
+        let is_current = view.has_current_data() && view.leader.as_ref().is_some_and(|id| self.report(id).is_some());
+        let is_known = is_current || !Self::is_published(view);
+        KeyChecks::new(is_known.then(|| self.peer_observations(view).readable_keys))
+    }
+
+    /// Whether the leader stores its record, so that the other agents can read it.
+    pub fn is_published(view: &View) -> bool {
+        view.mode == LeadershipMode::Quorum && view.version.allows(Feature::PublishedHealth)
     }
 
     /// Returns the targets that other live members cannot reach.

@@ -24,7 +24,7 @@ pub struct MemberReport {
     pub expiring_certificate: Option<i64>,
     /// The agent's access to the Consul witness. `None` for an earlier release.
     pub witness: Option<WitnessAccess>,
-    /// What the agent found out about devices and secrets.
+    /// What the agent found out about devices, secrets and SSH keys.
     #[serde(skip_serializing_if = "is_default")]
     pub observations: Observations,
 }
@@ -43,12 +43,16 @@ pub struct Observations {
     pub broken_routes: BTreeSet<String>,
     /// The tasks that use a Vault secret that could not be read.
     pub tasks_without_secret: BTreeSet<TaskName>,
+    /// The hashed paths of the SSH keys that the agent reads. An earlier release lists none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub readable_keys: BTreeSet<Digest>,
 }
 
 impl Observations {
     /// Replaces everything about devices with what `targets` has. Returns whether that changed anything.
     pub(super) fn set_targets(&mut self, targets: Self) -> bool {
-        let next = Self { tasks_without_secret: self.tasks_without_secret.clone(), ..targets };
+        let Self { reached_targets, unreachable_targets, broken_routes, .. } = targets;
+        let next = Self { reached_targets, unreachable_targets, broken_routes, ..self.clone() };
         std::mem::replace(self, next) != *self
     }
 
@@ -58,6 +62,7 @@ impl Observations {
             all.reached_targets.extend(next.reached_targets);
             all.unreachable_targets.extend(next.unreachable_targets);
             all.tasks_without_secret.extend(next.tasks_without_secret);
+            all.readable_keys.extend(next.readable_keys);
             all
         })
     }

@@ -8,7 +8,7 @@ use quorate_proto::hex;
 use serde::{Deserialize, Serialize};
 
 /// The hash of a part of a revision.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Digest(pub [u8; 16]);
 

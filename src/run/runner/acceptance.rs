@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::TaskSpec;
+use quorate_core::health::KeyChecks;
 use quorate_core::task::StartAttempt;
 use quorate_source::vault::{self, Access};
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
@@ -73,7 +74,7 @@ impl Runner {
         {
             machine::check_program(&binary.path.to_string_lossy(), "")?;
         }
-        MachineCheck::new(self).check_task(spec)
+        MachineCheck::new(self, KeyChecks::default()).check_task(spec)
     }
 
     async fn check_vault(&self, spec: &TaskSpec) -> Result<(), String> {

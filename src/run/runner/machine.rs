@@ -3,7 +3,8 @@
 //! A failed check only makes the cluster prefer another agent. It never blocks a run that no other agent would accept.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,6 +13,7 @@ use std::thread;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::health::KeyChecks;
 use quorate_terraform::directory::DirectoryError;
 use quorate_terraform::template;
 use rustix::fs::{Access, StatVfsMountFlags};
@@ -59,6 +61,9 @@ pub enum MachineError {
     /// An interpreter's script is missing.
     #[error("script {0} not found")]
     NoScript(String),
+    /// The key of an `ssh` command cannot be read, for this reason.
+    #[error("SSH key {0} cannot be read, although another agent reads it: {1}")]
+    NoKey(String, String),
     /// This file is not executable.
     #[error("{0} is not executable by this user")]
     NotExecutable(String),
@@ -80,17 +85,23 @@ pub struct MachineCheck<'a> {
     users: BTreeMap<String, Result<(), RunUserError>>,
     /// Cached lookups, by program name and search path.
     programs: BTreeMap<(String, String), Result<(), MachineError>>,
+    keys: KeyChecks,
 }
 
 impl<'a> MachineCheck<'a> {
     /// Creates the checks for this runner's machine.
-    pub fn new(runner: &'a Runner) -> Self {
+    pub fn new(runner: &'a Runner, keys: KeyChecks) -> Self {
         let env = runner.environment.agent_env.iter();
         let env = env.filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())));
-        Self { runner, env: env.collect_map(), users: BTreeMap::new(), programs: BTreeMap::new() }
+        Self { runner, env: env.collect_map(), users: BTreeMap::new(), programs: BTreeMap::new(), keys }
     }
 
-    /// Checks the user and the programs of a task, and the files and variables that its templates read.
+    /// Returns what the pass found out about SSH keys.
+    pub fn into_keys(self) -> KeyChecks {
+        self.keys
+    }
+
+    /// Checks the user, the programs and the SSH key of a task, and the files and variables that its templates read.
     pub fn check_task(&mut self, spec: &TaskSpec) -> Result<(), MachineError> {
         if let Some(run_as) = &spec.run.run_as {
             self.users.entry(run_as.to_string()).or_insert_with(|| RunUser::find(run_as).map(drop)).clone()?;
@@ -112,6 +123,9 @@ impl<'a> MachineCheck<'a> {
                 .clone()?;
         }
         check_script(argv)?;
+        if let Some((path, error)) = self.keys.missing_key(argv, open_key) {
+            return Err(MachineError::NoKey(path.to_owned(), error.to_string()));
+        }
         template::local_errors(templates, &self.env)
             .into_iter()
             .next()
@@ -207,6 +221,11 @@ fn check_script(argv: &[String]) -> Result<(), MachineError> {
         return Err(MachineError::NoScript(first_arg.clone()));
     }
     Ok(())
+}
+
+/// Opens a key and closes it again. Opening a named pipe could block, and a failed mount leaves a directory.
+fn open_key(path: &str) -> io::Result<()> {
+    if std::fs::metadata(path)?.is_file() { File::open(path).map(drop) } else { Err(io::Error::other("not a file")) }
 }
 
 /// Checks that this program exists, with the search rules of `execvp`.

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
-use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::{Feature, Lease, View};
+use quorate_cluster::{Lease, View};
 use quorate_core::health::{EligibilityReport, HealthRecord};
 use quorate_core::records::{DRAINED, HEALTH};
 use quorate_peer::replica::Replica;
@@ -96,8 +95,7 @@ impl ReportExchange {
     }
 
     fn is_published(&self) -> bool {
-        let view = self.views.borrow();
-        view.mode == LeadershipMode::Quorum && view.version.allows(Feature::PublishedHealth)
+        HealthRecord::is_published(&self.views.borrow())
     }
 
     fn set_record(&self, record: HealthRecord) {

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::runtime::{self, BlockingTask};
-use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks};
+use quorate_core::health::{CheckOutcome, Dependency, KeyChecks};
 use quorate_core::task::TaskName;
 use quorate_run::runner::Runner;
 use quorate_run::runner::machine::{self, MachineCheck, MachineError};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Probe;
+use super::observations::SharedObservations;
 use super::redefinition::Redefinition;
 use super::requirements::Requirements;
 
@@ -30,33 +30,36 @@ const HEADROOM_INTERVAL: Duration = Duration::from_secs(18);
 
 /// A description of the unmet local requirements, by task.
 type UnmetRequirements = BTreeMap<TaskName, String>;
+/// Everything that one check of the machine found.
+type MachineFindings = (CheckOutcome, UnmetRequirements, KeyChecks);
 
 /// Checks the local machine. Only `working_dir` can fail the check; a task's unmet requirement blocks just that task.
 pub(super) struct MachineProbe {
     runner: Arc<Runner>,
     working_dir: PathBuf,
-    findings: watch::Sender<DependencyChecks>,
+    observations: SharedObservations,
     /// A check that timed out. No other starts until it finishes, so a hung disk blocks only one thread.
-    pending_check: Option<BlockingTask<(CheckOutcome, UnmetRequirements)>>,
+    pending_check: Option<BlockingTask<MachineFindings>>,
     /// Whether the current check has finished its writes. Runs may not depend on what it waits for after that.
     has_written: Arc<AtomicBool>,
 }
 
 impl MachineProbe {
-    pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, findings: watch::Sender<DependencyChecks>) -> Self {
-        Self { runner, working_dir, findings, pending_check: None, has_written: Arc::default() }
+    pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, observations: SharedObservations) -> Self {
+        Self { runner, working_dir, observations, pending_check: None, has_written: Arc::default() }
     }
 
-    fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<(CheckOutcome, UnmetRequirements)> {
+    fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<MachineFindings> {
         let runner = self.runner.clone();
         let working_dir = self.working_dir.clone();
-        let delegation_enabled = self.findings.borrow().delegates_runs();
+        let delegation_enabled = self.observations.findings.borrow().delegates_runs();
+        let keys = self.observations.key_checks();
         let has_written = self.has_written.clone();
         has_written.store(false, Ordering::Relaxed);
         runtime::spawn_blocking(move || {
             let result = check_directories(&working_dir, &requirements);
             has_written.store(true, Ordering::Relaxed);
-            check_tasks(&runner, result, &requirements, delegation_enabled)
+            check_tasks(MachineCheck::new(&runner, keys), result, &requirements, delegation_enabled)
         })
     }
 }
@@ -81,8 +84,9 @@ impl Probe for MachineProbe {
             }
             return result;
         };
-        let (probe_result, unmet) = join_result.unwrap_or_default();
-        self.findings.send_if_modified(|findings| findings.record_unmet_requirements(unmet));
+        let (probe_result, unmet, keys) = join_result.unwrap_or_default();
+        let findings = &self.observations.findings;
+        findings.send_if_modified(|findings| findings.record_unmet_requirements(unmet) | findings.observe_keys(keys));
         probe_result
     }
 }
@@ -151,13 +155,12 @@ fn check_directories(working_dir: &Path, requirements: &Requirements) -> CheckOu
 
 /// Adds each task's unmet local requirements to a result. Performs blocking disk I/O.
 fn check_tasks(
-    runner: &Runner,
+    mut machine: MachineCheck<'_>,
     mut probe_result: CheckOutcome,
     requirements: &Requirements,
     delegation_enabled: bool,
-) -> (CheckOutcome, UnmetRequirements) {
+) -> MachineFindings {
     probe_result.blocked.as_leader = requirements.task_names_where(|task| task.missing_config.is_some());
-    let mut machine = MachineCheck::new(runner);
     let mut unmet = UnmetRequirements::new();
     for task in requirements
         .tasks
@@ -185,5 +188,7 @@ fn check_tasks(
             blocked.as_configured.insert(spec.name.clone());
         }
     }
-    (probe_result, unmet)
+    let keys = machine.into_keys();
+    probe_result.is_inconclusive = keys.is_inconclusive();
+    (probe_result, unmet, keys)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_cluster::View;
-use quorate_core::health::{DependencyChecks, HealthRecord, Observations, UnreachableReports};
+use quorate_core::health::{DependencyChecks, HealthRecord, KeyChecks, Observations, UnreachableReports};
 use tokio::sync::watch;
 
 /// Publishes this agent's observations, and reads those of its peers.
@@ -17,6 +17,10 @@ pub(super) struct SharedObservations {
 impl SharedObservations {
     pub(super) fn of_peers(&self) -> Observations {
         self.record.borrow().peer_observations(&self.views.borrow())
+    }
+
+    pub(super) fn key_checks(&self) -> KeyChecks {
+        self.record.borrow().key_checks(&self.views.borrow())
     }
 
     pub(super) fn unreachable_reports(&self) -> UnreachableReports {
