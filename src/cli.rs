@@ -42,6 +42,7 @@ mod stale;
 pub mod start;
 mod state;
 mod status;
+mod step_down;
 mod suggest;
 mod table;
 mod task;
@@ -95,7 +96,7 @@ enum Command {
     /// Remove a failed member from the cluster, so that it no longer counts toward quorum
     ForceLeave(leave::ForceLeaveArgs),
     /// Transfer leadership to another agent
-    StepDown(leave::StepDownArgs),
+    StepDown(step_down::StepDownArgs),
     /// Pause the cluster: active runs finish, and new ones wait
     Pause(pause::PauseArgs),
     /// Resume a paused cluster
@@ -174,7 +175,7 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Leaders(args) => leaders::run(&args),
         Command::Leave(args) => leave::run_leave(&args),
         Command::ForceLeave(args) => leave::run_force_leave(&args),
-        Command::StepDown(args) => leave::run_step_down(&args),
+        Command::StepDown(args) => step_down::run(&args),
         Command::Pause(args) => pause::run_pause(&args),
         Command::Resume(args) => pause::run_resume(&args),
         Command::Drain(args) => drain::run(&args),

@@ -16,7 +16,7 @@ use quorate_core::rollout::device::InstanceList;
 use quorate_core::rollout::wait::{self, InstanceLocation, WaitStatus};
 use quorate_core::task::manual::ManualResult;
 use quorate_core::task::{RunId, TaskName};
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 use quorate_report::tasks_snapshot::TasksSnapshot;
 use quorate_run::plans::{PlanDetail, PlanView};
 use tokio::sync::{mpsc, oneshot};
@@ -123,6 +123,7 @@ impl_from_response! {
     Result<Box<quorate_core::task::explain::KnownInstances>, wait::WaitError>: ChangeResponse::KnownInstances(known) => known;
     InputsView: ChangeResponse::Inputs(inputs) => inputs;
     Option<MemberId>: ChangeResponse::SteppedDown(successor) => Some(successor), ChangeResponse::Done => None;
+    Epoch: ChangeResponse::TransferAccepted(epoch) => epoch;
 }
 
 /// The result of a reload.

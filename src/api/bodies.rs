@@ -663,6 +663,29 @@ pub struct SteppedDown {
     pub request_id: String,
 }
 
+/// The request `POST /v1/cluster/transfer-leadership`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct TransferWanted {
+    /// The voter that becomes the leader.
+    pub member: String,
+}
+
+/// `POST /v1/cluster/transfer-leadership`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TransferAccepted {
+    /// The leader that accepted the request.
+    pub former: String,
+    /// The requested leader. If it equals `former`, nothing changes.
+    pub successor: String,
+    /// The epoch of `former`. The transfer has finished when there is a leader with a higher one.
+    pub epoch: u64,
+    /// The request ID.
+    pub request_id: String,
+}
+
 /// `POST /v1/cluster/reload`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

@@ -419,6 +419,16 @@ routes! {
         [audit("cluster.step-down", Details::None)] =>
         describe("stepDown", "Transfer leadership").ok::<SteppedDown>().errors(&[409]);
     ANY "/v1/cluster/step-down" => leader fn refusal::reject_on_leader, OPERATE_ALL;
+    POST "/v1/cluster/transfer-leadership", TRANSFER_LEADERSHIP => leader async cluster::transfer_leadership, OPERATE_ALL,
+        [audit("cluster.step-down", Details::Member)] =>
+        describe("transferLeadership", "Transfer leadership to a specific voter (not in CTS)")
+            .about(
+                "The leader first waits for its runs, as for step-down. Another voter takes over if this one \
+                 fails meanwhile, so check the leader in GET /v1/cluster. No lower ID takes leadership back \
+                 for ten minutes.")
+            .body::<TransferWanted>()
+            .responds::<TransferAccepted>(200, "The transfer has begun, or the voter is already the leader.")
+            .errors(&[409]);
     POST "/v1/cluster/force-leave", FORCE_LEAVE => leader async members::force_leave, ADMIN_ALL,
         [audit("cluster.force-leave", Details::Member)] =>
         describe("forceLeave", "Remove a member that is down, and its vote")

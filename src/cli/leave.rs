@@ -1,10 +1,10 @@
-//! `quorate leave`, `quorate force-leave` and `quorate step-down`.
+//! `quorate leave` and `quorate force-leave`.
 
 use std::io::{BufRead as _, IsTerminal as _};
 
 use clap::Args;
-use quorate_api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
-use quorate_api::endpoints::{FORCE_LEAVE, GET_CLUSTER, LEAVE, STEP_DOWN};
+use quorate_api::bodies::{Cluster, ForceLeaveWanted, Left};
+use quorate_api::endpoints::{FORCE_LEAVE, GET_CLUSTER, LEAVE};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
@@ -39,16 +39,6 @@ pub(super) struct ForceLeaveArgs {
     /// ID of the member to remove
     #[arg(value_name = "ID")]
     id: String,
-}
-
-/// Flags of `step-down`.
-#[derive(Debug, Args)]
-pub(super) struct StepDownArgs {
-    #[command(flatten)]
-    address: Address,
-    /// Output in JSON format
-    #[arg(long)]
-    json: bool,
 }
 
 pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
@@ -132,28 +122,9 @@ fn confirm_leave(client: &Client, approval: &Approval) -> Result<bool, Failure> 
     approval.confirm(&question, &format!("removing '{agent}'"), &format!("removing '{agent}' from the cluster"))
 }
 
-pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
-    let value = with_context(client.call(STEP_DOWN), "unable to step down")?;
-    let response: SteppedDown = client.deserialize(&value)?;
-    let previous = clean(&response.former);
-    print_stdout(&match response.successor {
-        _ if args.json => pretty(&value),
-        Some(successor) => {
-            let next = clean(&successor);
-            let failback_note = if response.former < successor {
-                format!(
-                    "    {previous} has the lower ID: it becomes the leader again after 10 minutes, or sooner if {next} fails\n"
-                )
-            } else {
-                String::new()
-            };
-            format!("==> {previous} has stepped down, transferring leadership to {next}\n{failback_note}")
-        }
-        None => format!("==> {previous} has stepped down; there is no new leader yet\n"),
-    })
-}
-
-fn with_context(outcome: Result<Value, super::client_error::ClientError>, context: &str) -> Result<Value, Failure> {
+pub(super) fn with_context(
+    outcome: Result<Value, super::client_error::ClientError>,
+    context: &str,
+) -> Result<Value, Failure> {
     outcome.map_err(|error| Failure::new(format!("{context}\n{error}")))
 }

@@ -426,6 +426,14 @@ impl Leadership {
         self.advance(now);
     }
 
+    /// Transfers leadership to this voter if this agent is the leader. If it is no candidate, the next one takes over.
+    pub fn transfer_to(&mut self, successor: &MemberId, reason: &str, now: Now) {
+        self.election.with_leader_state(&mut self.node, now, |leader_state, node, succession| {
+            leader_state.start_transfer(node, succession, Some(successor), reason)
+        });
+        self.advance(now);
+    }
+
     /// Postpones a leadership transfer to a lower ID for the given reason. `None` means that the reason has cleared.
     pub fn postpone_transfer(&mut self, postponement: Option<Postponement>, now: Now) {
         if let Some((leader_state, _)) = self.election.leader_state_mut() {

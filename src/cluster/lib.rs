@@ -324,6 +324,12 @@ impl Cluster {
         self.process_outputs(now);
     }
 
+    /// Transfers leadership to this voter if this agent is the leader. If it is no candidate, the next one takes over.
+    pub fn transfer_to(&mut self, successor: &MemberId, reason: &str, now: Now) {
+        self.leadership.transfer_to(successor, reason, now);
+        self.process_outputs(now);
+    }
+
     /// Postpones a leadership transfer to a lower ID for the given reason. `None` means that the reason has cleared.
     pub fn postpone_transfer(&mut self, postponement: Option<Postponement>, now: Now) {
         self.leadership.postpone_transfer(postponement, now);

@@ -139,7 +139,7 @@ impl Coordinator {
             // The configuration was reloaded after the modules were read.
             Ok(_) if std::mem::take(&mut self.state.is_reloaded) => self.state.emit(Output::Recover(epoch)),
             Ok(mut recovered) => {
-                self.leadership.record_stepped_down(recovered.stepped_down.take(), &mut self.state);
+                self.leadership.restore_cooldown(recovered.stepped_down.take(), &mut self.state);
                 self.recovery.fail_over(epoch, recovered, self.delegator.members(), &mut self.runs, &mut self.state);
                 self.state.begin_events(epoch);
                 self.sequence.begin(&mut self.state);
@@ -299,6 +299,7 @@ impl Coordinator {
         state.time = time;
         match request {
             Request::StepDown => self.leadership.step_down(id, state),
+            Request::TransferTo(successor) => self.leadership.transfer_to(id, successor, state),
             Request::Leave => self.leadership.leave(id, state),
             Request::Reload(files) if !self.leadership.accepts_changes(state) => {
                 state.registry.set_local_settings(files.machine);

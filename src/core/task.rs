@@ -10,7 +10,7 @@
 //! | [`sources`] | the latest inputs |
 //! | [`holds`] | restrictions that the coordinator has placed on tasks |
 //! | [`gate`] | all obstacles of a task |
-//! | [`next`] | what happens next to a task, and who acts |
+//! | [`next`], [`successors`] | what happens next to a task, and who acts; when to advise a leadership transfer |
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
@@ -84,6 +84,7 @@ mod slots;
 mod sources;
 pub mod speculative;
 pub(crate) mod stale_runs;
+mod successors;
 pub mod sync;
 mod task_state;
 mod task_states;
@@ -115,5 +116,6 @@ pub use retry_policy::{Backoff, RetryPolicy};
 pub use run_kind::RunKind;
 pub use scheduler::{SchedulerSettings, definition_features};
 pub use seen_names::{NewQueries, SeenNames, SeenNamesByQuery};
+pub(crate) use successors::Successors;
 pub use task_state::Moment;
 pub use tasks::{AdoptedRun, PendingCancellation, PreviousRunWait, TaskError, Tasks};

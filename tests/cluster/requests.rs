@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use test_support::bodies::Cluster;
-use test_support::{Site, Task};
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn followers_forward_and_an_operator_moves_leadership() {
@@ -38,6 +38,38 @@ fn followers_forward_and_an_operator_moves_leadership() {
     assert!(site[1].leads());
     site[1].kill();
     site.wait_leader(0, &[0, 2]);
+    site.end();
+}
+
+#[test]
+fn an_operator_chooses_the_leader_and_no_lower_id_takes_over() {
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("one")]);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
+    let transfer = |site: &Site, id: &str| {
+        let output = site.command(1, &["step-down", "-to", id]);
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    for (id, succeeds, expected) in [("a1", true, "a1 is already the leader"), ("a9", false, "a9 is not a member")] {
+        let (has_succeeded, text) = transfer(&site, id);
+        assert!(has_succeeded == succeeds && text.contains(expected) && site[0].leads(), "{text}");
+    }
+
+    let (has_succeeded, text) = transfer(&site, "a3");
+    assert!(has_succeeded && site[2].leads(), "{text}");
+    assert!(text.contains("a1 has the lower ID: it becomes the leader again after 10 minutes"), "{text}");
+    site[2].wait_log("with the lower ID until its step-down cooldown expires");
+    site[0].kill();
+    site[2].wait_log("member is down");
+    eventually("a2 must wait too", || {
+        let status = String::from_utf8(site.command(2, &["status"]).stdout).unwrap();
+        status.contains("a2 has a lower ID, but an operator chose this leader")
+    });
+    let (has_succeeded, text) = transfer(&site, "a1");
+    assert!(!has_succeeded && text.contains("a1 is not alive") && site[2].leads(), "{text}");
+
+    let (has_succeeded, text) = transfer(&site, "a2");
+    assert!(has_succeeded && site[1].leads() && !text.contains("lower ID"), "{text}");
     site.end();
 }
 

@@ -313,6 +313,33 @@ fn step_down_and_leave_return_their_result() {
 }
 
 #[test]
+fn a_leadership_transfer_names_its_voter_in_the_body() {
+    const PATH: &str = "/v1/cluster/transfer-leadership";
+    let mut agent = ApiServer::leading();
+    let mut transfer = |response| {
+        let client = agent.spawn("POST", PATH, r#"{"member": "cts-03"}"#);
+        match agent.asked() {
+            Message::Request(Request::TransferTo(member), reply) if member == id("cts-03") => {
+                reply.send(response).unwrap();
+            }
+            other => panic!("{other:?}"),
+        }
+        client.join().unwrap()
+    };
+    let accepted = transfer(Ok(ChangeResponse::TransferAccepted(quorate_proto::Epoch(7)))).json();
+    let fields = ["former", "successor", "epoch"].map(|name| accepted[name].clone());
+    assert_eq!(fields, [json!("cts-02"), json!("cts-03"), json!(7)]);
+
+    let refused = transfer(Err(ChangeError::Failed("cts-03 is not alive".to_owned())));
+    assert_eq!((refused.status, &refused.json()["error"]["message"]), (409, &json!("cts-03 is not alive")));
+
+    for body in ["", "{}", r#"{"to": "cts-03"}"#, r#"{"member": ""}"#] {
+        assert_eq!(agent.call("POST", PATH, body).status, 400, "{body}");
+    }
+    assert!(agent.requests.try_recv().is_err(), "an invalid request changes nothing");
+}
+
+#[test]
 fn a_stopping_agent_returns_503_with_retry_after() {
     let mut agent = ApiServer::leading();
     agent.requests.close();

@@ -22,6 +22,7 @@
 //! - `unattended` has devices that fail and must become right without an operator. In `waits`, they must do so in time.
 //! - `health` compares the health verdict with what a rollout or a failure then does.
 //! - `eligibility` has faults that block only some tasks, and `ties` those that block none.
+//! - `transfers` has `step-down -to`, the advice to use it, and missing SSH keys.
 //! - `regressions` lists the bugs that seeds found, and shows that a test still reaches each of them.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages. In `kept`, their
 //!   guards trip with `guard_mode = "keep"`, and in `blocked` a chain's guard blocks.
@@ -73,6 +74,7 @@ mod successes;
 mod sync;
 mod terraform;
 mod ties;
+mod transfers;
 mod unattended;
 mod unsaved;
 mod waits;
@@ -259,6 +261,9 @@ fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
         (Defect::EveryStartIsReady, Scenario::ELIGIBILITY, "readiness"),
         (Defect::NoTieIsBroken, Scenario::TIES, "slow leader"),
         (Defect::NoTieIsBroken, Scenario::TIES, "broken route"),
+        (Defect::AnySuccessorIsTaken, Scenario::DRILLS, "chosen leader"),
+        (Defect::AnySuccessorIsTaken, Scenario::DRILLS, "refusal"),
+        (Defect::NothingIsPublished, Scenario::DRILLS, "missing key"),
     ] {
         let scenario = Scenario { defect: Some(defect), ..scenario };
         assert_violates(&scenario, None, invariant, invariant, 1_000);

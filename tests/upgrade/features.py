@@ -303,6 +303,18 @@ task {{ name = "{device}" module = "{module}" providers = ["terraform.{device}"]
         until("a1 to be eligible after its restart", is_eligible_again)
         run_all(self.lead(a1))
 
+    def chosen_leader(self) -> None:
+        """A leader of the release refuses `step-down -to`, but the release can be the chosen successor."""
+        a1, a2, a3 = self.site.agents
+        self.files = command_task("any")
+        self.mix()
+        for successor in (a3, a2, a1):
+            done = a3.command("step-down", "-to", successor.id)
+            require(done.returncode == 0 and self.site.leader() is successor, f"{successor.id} takes over: {done}")
+        done = a3.command("step-down", "-to", "a3")
+        require(done.returncode != 0 and "upgrade" in done.stderr, f"it says to upgrade: {done}")
+        require(self.site.leader() is a1, "the release stays the leader")
+
     def way_back(self) -> None:
         """The steps of docs/upgrading.md, after more deletions than would change the format of the store."""
         self.files = command_task("kept")
@@ -326,7 +338,7 @@ task {{ name = "{device}" module = "{module}" providers = ["terraform.{device}"]
 
 def main(old: Path, new: Path, names: list[str]) -> None:
     features = (Trial.approval, Trial.delegation, Trial.records, Trial.repeats, Trial.long_history, Trial.new_device)
-    for check in (*features, Trial.way_back):
+    for check in (*features, Trial.chosen_leader, Trial.way_back):
         if not names or check.__name__ in names:
             with Site(3) as site:
                 check(Trial(site, old, new))

@@ -45,6 +45,10 @@ pub struct NextBody {
     /// `guard` or `window` overrides a protection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
+    /// The agent that `command` makes the leader. Only set if the task has failed only on this leader since it succeeded on
+    /// another agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
 }
 
 impl NextBody {
@@ -80,6 +84,7 @@ impl ObstacleBody {
             cause: Some(self.name.clone()),
             text: self.text.clone(),
             command: self.command.clone().filter(|_| !is_refused),
+            successor: None,
         }
     }
 }

@@ -140,6 +140,7 @@ pub(super) fn next_body(next: &Next) -> NextBody {
         cause: next.cause.map(Into::into),
         text: next.text.clone(),
         command: next.command.clone(),
+        successor: next.successor.as_ref().map(ToString::to_string),
     }
 }
 

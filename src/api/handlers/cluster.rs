@@ -18,8 +18,8 @@ use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::{AnonymousPolicy, RequiredPermission, Role, Scope};
 use quorate_core::definition::duration;
 use quorate_core::health::{BlockedTasks, HealthStatus};
-use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
+use quorate_proto::{Epoch, MemberId};
 
 use super::access::visible_check_errors;
 use super::call::{AgentContext, Call, LeaderContext};
@@ -28,7 +28,7 @@ use super::query::{form_pairs, parse_number};
 use super::time::rfc3339;
 use crate::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum,
-    ReplicationFaultBody, StandbyBody, SteppedDown, WitnessBody,
+    ReplicationFaultBody, StandbyBody, SteppedDown, TransferAccepted, WitnessBody,
 };
 use crate::{ApiContext, limits};
 
@@ -324,6 +324,20 @@ pub(crate) async fn step_down(context: &LeaderContext<'_>, call: &Call<'_>) -> A
     let successor = successor.map_err(|error| ApiError::from_rejection(StatusCode::CONFLICT, error))?;
     let (previous_leader, successor) = (context.cluster.view.observer.to_string(), successor.map(|id| id.to_string()));
     Ok(json(StatusCode::OK, &SteppedDown { former: previous_leader, successor, request_id: call.id() }))
+}
+
+/// `POST /v1/cluster/transfer-leadership`.
+pub(crate) async fn transfer_leadership(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let successor = super::members::parse_request(call.body)?;
+    let response = context.handle.request::<Epoch>(Request::TransferTo(successor.clone())).await;
+    let epoch = response.map_err(|error| ApiError::from_rejection(StatusCode::CONFLICT, error))?;
+    let body = TransferAccepted {
+        former: context.cluster.view.observer.to_string(),
+        successor: successor.to_string(),
+        epoch: epoch.0,
+        request_id: call.id(),
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(crate) async fn force_leave(context: &LeaderContext<'_>, call: &Call<'_>) ->
     Ok(leave_response(&member, context.cluster, context.handle, call))
 }
 
-/// Parses the member ID from a force-leave request.
+/// Parses the member ID from a request to remove a member, or to transfer leadership to it.
 pub(crate) fn parse_request(body: &[u8]) -> ApiResult<MemberId> {
     let ForceLeaveWanted { member } = serde_json::from_slice(body).map_err(|error| {
         ApiError::invalid(format!(r#"the request body must be a JSON object such as {{"member": "a2"}}: {error}"#))

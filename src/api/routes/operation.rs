@@ -214,6 +214,7 @@ mod tests {
         ("GET", "/v1/runs/{run}", "read any"),
         ("GET", "/v1/runs/{run}/log", "operate any"),
         ("POST", "/v1/cluster/step-down", "operate whole"),
+        ("POST", "/v1/cluster/transfer-leadership", "operate whole"),
         ("GET", "/v1/cluster/executors", "read any"),
         ("PUT", "/v1/cluster/drain", "operate whole"),
         ("GET", "/v1/cluster/pause", "read any"),

@@ -108,6 +108,10 @@ pub(in crate::cli) fn format_advice(
 
 /// Returns the sentence that ends with the advised command.
 pub(in crate::cli) fn command_line(advice: &NextBody) -> Option<String> {
-    let purpose = if advice.actor == Actor::Agent { "To run it sooner" } else { "To continue" };
+    let purpose = match advice.successor {
+        Some(_) => "To try another leader",
+        None if advice.actor == Actor::Agent => "To run it sooner",
+        None => "To continue",
+    };
     Some(format!("{purpose}, run: {}", clean(advice.command.as_deref()?)))
 }

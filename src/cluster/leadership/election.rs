@@ -378,7 +378,7 @@ impl Election {
             self.releases.send(node, &mut self.succession, claimed_epoch, None, true, now);
         }
         self.with_leader_state(node, now, |leader_state, node, succession| {
-            leader_state.start_transfer(node, succession, reason)
+            leader_state.start_transfer(node, succession, None, reason)
         });
     }
 
@@ -461,7 +461,7 @@ impl Election {
             // Runs can finish gracefully, because their results only need the other voters' disks.
             Role::Leading(_) => {
                 self.with_leader_state(node, now, |leader_state, node, succession| {
-                    leader_state.start_transfer(node, succession, &reason)
+                    leader_state.start_transfer(node, succession, None, &reason)
                 });
             }
             Role::PreClaiming(_) | Role::Claiming(_) => self.fail_claim(node, &reason, node.timing.grant, now),

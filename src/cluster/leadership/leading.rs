@@ -358,7 +358,7 @@ impl LeadershipTerm {
             && follower.compare_clocks(node, &from.id, renewal_ack.clock_ms, now)
             && self.followers.is_local_clock_outlier(node)
         {
-            self.start_transfer(node, succession, "clock rates differ by more than leases tolerate")?;
+            self.start_transfer(node, succession, None, "clock rates differ by more than leases tolerate")?;
         }
         self.extend_lease(node, now);
         Ok(())
@@ -645,18 +645,19 @@ impl LeadershipTerm {
         self.initiate_transfer(node, LeadershipTransfer { successor: Some(id), waits_for_runs: true }, &reason)
     }
 
-    /// Transfers leadership to the next candidate, preferring one that can replicate. Runs that do not finish in time
-    /// are interrupted.
+    /// Transfers leadership to `chosen` if that is a candidate, and otherwise to the next one, preferring one that can
+    /// replicate. Runs that do not finish in time are interrupted.
     pub(crate) fn start_transfer(
         &mut self,
         node: &mut Node,
         succession: &Succession,
+        chosen: Option<&MemberId>,
         reason: &str,
     ) -> Result<(), LeadershipLost> {
         let is_failing =
             |id: &&MemberId| node.peers.get(id).is_some_and(|peer| node.assessment.failing.contains(&peer.instance));
         let others = succession.candidates(node).into_iter().filter(|id| **id != node.me.id);
-        let successor = others.min_by_key(is_failing).cloned();
+        let successor = others.min_by_key(|id| (Some(*id) != chosen, is_failing(id))).cloned();
         self.initiate_transfer(node, LeadershipTransfer { successor, waits_for_runs: false }, reason)
     }
 
@@ -690,10 +691,11 @@ impl LeadershipTerm {
         self.postponed_successor = abandoned.and_then(|transfer| transfer.successor);
     }
 
-    /// Returns why a leadership transfer to this member is postponed. Active runs delay every successor; the other
-    /// reasons apply to one member.
+    /// Returns why a leadership transfer to this member is postponed.
     fn postponement_of(&self, id: &MemberId) -> Option<Postponement> {
-        self.postponement
-            .filter(|reason| *reason == Postponement::ActiveRuns || self.postponed_successor.as_ref() == Some(id))
+        self.postponement.filter(|reason| match reason {
+            Postponement::ActiveRuns | Postponement::ChosenLeader => true,
+            Postponement::SteppedDown | Postponement::Ineligible => self.postponed_successor.as_ref() == Some(id),
+        })
     }
 }

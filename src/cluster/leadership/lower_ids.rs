@@ -48,6 +48,9 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
             Some(TransferDelay::Postponed(Postponement::SteppedDown)) => {
                 "was asked to step down in the last ten minutes"
             }
+            Some(TransferDelay::Postponed(Postponement::ChosenLeader)) => {
+                "an operator chose this leader in the last ten minutes"
+            }
             Some(TransferDelay::Postponed(Postponement::Ineligible)) => INELIGIBLE,
             Some(TransferDelay::Withdrawn) => "stepped down",
             Some(TransferDelay::ClockDiffers) => "its clock rate differs from the leader's",

@@ -120,6 +120,11 @@ impl EligibilityTracker {
         self.flagged_ineligible.contains(member)
     }
 
+    /// Whether a voter is flagged as ineligible, or will be unless its reports change.
+    pub(super) fn is_passed_over(&self, member: &MemberId) -> bool {
+        self.is_flagged_ineligible(member) || self.voter(member).rank == Rank::Outranked
+    }
+
     /// Whether this leader is the only voter that is not known to be ineligible. A report is considered even before the
     /// voter is flagged as ineligible. A voter that passes its health checks is eligible, even if it cannot run some
     /// individual tasks.

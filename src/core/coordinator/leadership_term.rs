@@ -3,10 +3,12 @@
 //! During a leadership transfer, the leader starts no new runs, waits for its local runs, and stores their results
 //! before it releases leadership. A returning member with a lower ID never interrupts a run: the transfer waits until
 //! none is active. [`recovery`] decides what a new leader loads, and how long it waits for previous leaders' runs.
+//! [`step_down`] handles an operator's request for a transfer.
 
 mod after_restore;
 pub(super) mod recovery;
 pub(super) mod snapshot;
+mod step_down;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
+use self::step_down::Cooldown;
 use super::eligibility::EligibilityDecision;
 use super::runs::Runs;
 use super::state::State;
@@ -31,7 +34,7 @@ use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now, View};
 use crate::definition::spec::Executors;
 use crate::health::EligibilityReport;
-use crate::records::{INELIGIBLE, RESIGNATIONS, STEPPED_DOWN, StepDownRecord};
+use crate::records::{INELIGIBLE, RESIGNATIONS};
 
 /// How long a stopping agent waits for its successor to become the leader.
 pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -45,9 +48,6 @@ const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The removal timeout while a replacement voter is joining. The API waits for one minute.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long a member that stepped down on request must wait to get leadership back. The cooldown does not apply if the
-/// leader fails. `cli/leave.rs` and `docs/` mention this value.
-const STEP_DOWN_COOLDOWN: Duration = Duration::from_mins(10);
 const STOPPING_REASON: &str = "this agent is stopping";
 
 /// Tracks whether this agent is the leader, transferring leadership, leaving the cluster or stopping.
@@ -72,8 +72,9 @@ struct LeaderTerm {
     postponed: Option<(MemberId, Postponement)>,
     /// Whether the transfer is still postponed. The cluster requests it again once the postponement is lifted.
     is_postponed: bool,
-    /// A member that stepped down on request, and when its cooldown expires.
-    stepped_down: Option<(MemberId, Duration)>,
+    cooldown: Option<Cooldown>,
+    /// The voter to which an operator asked this leader to transfer leadership.
+    chosen_successor: Option<MemberId>,
     /// The requests to step down, each with the expected successor.
     step_down_callers: Vec<(CallId, MemberId)>,
 }
@@ -177,7 +178,8 @@ impl LeadershipState {
             transfer: None,
             postponed: None,
             is_postponed: false,
-            stepped_down: None,
+            cooldown: None,
+            chosen_successor: None,
             step_down_callers: Vec::new(),
         });
         state.recorder.begin_term(lease.epoch());
@@ -251,7 +253,7 @@ impl LeadershipState {
                 && let Some(member) = successor
             {
                 let condition = match reason {
-                    Postponement::SteppedDown => "its step-down cooldown expires",
+                    Postponement::SteppedDown | Postponement::ChosenLeader => "its step-down cooldown expires",
                     Postponement::Ineligible => "it is eligible",
                     Postponement::ActiveRuns => "no local run is active",
                 };
@@ -296,6 +298,8 @@ impl LeadershipState {
         });
         let decisions = state.eligibility.decide(&view, time.now.mono);
         carry_out(decisions, state);
+        let successors = (executors == Executors::Leader).then(|| step_down::successors(term.epoch, reports, state));
+        state.tasks.obstacles().set_successors(successors);
         // The waiting lower-ID member may no longer be the first candidate.
         let postponed_transfer = if term.is_postponed { term.postponed.as_ref() } else { None };
         let is_unreported = |member| state.eligibility.requires_reports(&view) && !reports.contains_key(member);
@@ -317,67 +321,16 @@ impl LeadershipState {
             return;
         }
         let now = state.time.now.mono;
-        let stepped_down = term.stepped_down.as_ref().filter(|(_, until)| now < *until).map(|(member, _)| member);
+        let stepped_down = term
+            .cooldown
+            .as_ref()
+            .filter(|cooldown| now < cooldown.until)
+            .and_then(|cooldown| cooldown.member.as_ref());
         let decisions = state.eligibility.break_tie(stepped_down, &state.view, now);
         if !decisions.is_empty() {
             // A run that started while the flags are stored would be interrupted.
             state.tasks.obstacles().begin_transfer();
             carry_out(decisions, state);
-        }
-    }
-
-    /// Transfers leadership at an operator's request, or responds with the reason why no other voter can take over.
-    pub(super) fn step_down(&mut self, caller: CallId, state: &mut State) {
-        let local_id = &state.settings.local_id;
-        let view = &state.view;
-        let other_voters =
-            || view.members.iter().filter(|it| it.id != *local_id && it.voter && it.state == MemberState::Alive);
-        let candidate = other_voters()
-            .filter(|it| it.role == AgentRole::Agent && view.version.outdated_agents().all(|id| *id != it.id))
-            .min_by_key(|it| (!view.can_replicate(&it.id), state.eligibility.is_flagged_ineligible(&it.id)));
-        let rejection = match (&mut self.term, candidate) {
-            (None, _) => match &view.leader {
-                Some(leader) => format!("{local_id} is not the leader: send the request to {leader}"),
-                None => format!("{local_id} is not the leader, and the cluster has no leader"),
-            },
-            _ if view.mode == LeadershipMode::Alive => {
-                "with leadership = \"alive\", the live agent with the lowest ID is the leader, so this agent \
-                 would become the leader again; stop it instead"
-                    .to_owned()
-            }
-            (Some(_), None) => {
-                let qualifier = if other_voters().next().is_some() { "that can become the leader " } else { "" };
-                format!("cannot transfer leadership: no other voter {qualifier}is alive")
-            }
-            (Some(_), Some(_)) if state.eligibility.is_last_eligible(local_id) => {
-                format!(
-                    "no other voter is eligible (see `quorate status`): repair one, or stop {local_id} to transfer \
-                     leadership anyway"
-                )
-            }
-            (Some(term), Some(successor)) => {
-                term.step_down_callers.push((caller, successor.id.clone()));
-                let record = StepDownRecord { member: local_id.to_string(), at: state.time.wall.timestamp() };
-                state.recorder.write([STEPPED_DOWN.put("", &record)]);
-                let reason = "an operator requested it".to_owned();
-                return state.emit(Output::Cluster(ClusterCommand::StepDown { reason, leaving: false }));
-            }
-        };
-        state.emit(Output::Response(caller, Err(ChangeError::Failed(rejection))));
-    }
-
-    /// Withholds leadership from the member that last stepped down, for the rest of its cooldown.
-    pub(super) fn record_stepped_down(&mut self, record: Option<StepDownRecord>, state: &mut State) {
-        let Some(term) = &mut self.term else { return };
-        let Some(StepDownRecord { member, at }) = record else { return };
-        match MemberId::new(member) {
-            Ok(member) if member != state.settings.local_id => {
-                let remaining = remaining_cooldown(at, state.time.wall.timestamp());
-                term.stepped_down = Some((member, state.time.now.mono + remaining));
-            }
-            // That member is the leader again, so delete the record unless there is a new step-down request.
-            _ if term.step_down_callers.is_empty() => state.recorder.write([STEPPED_DOWN.delete("")]),
-            _ => {}
         }
     }
 
@@ -546,7 +499,7 @@ impl LeadershipState {
             Some(TransferPhase::Released) | None => None,
         };
         let postponed_term = self.term.as_ref().filter(|term| term.is_postponed);
-        let cooldown_end = postponed_term.and_then(|it| it.stepped_down.as_ref()).map(|(_, until)| *until);
+        let cooldown_end = postponed_term.and_then(|term| Some(term.cooldown.as_ref()?.until));
         let next_stop_poll = self.stopping.as_ref().map(|_| now.mono + STOP_POLL_INTERVAL);
         let leaving = self.leaving.as_ref().map(|leaving| leaving.next_request_at);
         [transfer_deadline, cooldown_end.filter(|until| *until > now.mono), next_stop_poll, leaving]
@@ -560,8 +513,8 @@ impl LeaderTerm {
     /// Returns why a leadership transfer to a lower ID must wait.
     fn postponement_reason(&self, successor: Option<&MemberId>, runs: &Runs, state: &State) -> Option<Postponement> {
         let now = state.time.now.mono;
-        if self.stepped_down.as_ref().is_some_and(|(member, until)| Some(member) == successor && now < *until) {
-            return Some(Postponement::SteppedDown);
+        if let Some(reason) = self.cooldown.as_ref().and_then(|cooldown| cooldown.postponement(successor, now)) {
+            return Some(reason);
         }
         if successor.is_some_and(|member| state.eligibility.may_be_ineligible(member, &state.view)) {
             return Some(Postponement::Ineligible);
@@ -644,22 +597,4 @@ fn carry_out(decisions: Vec<EligibilityDecision>, state: &mut State) {
 /// Returns how long to wait for a step that takes several writes, given its timeout on fast disks.
 fn disk_wait(timeout: Duration, view: &View) -> Duration {
     if view.has_slow_disk { DISK_TIMEOUT } else { timeout }
-}
-
-/// Returns the remaining cooldown of a member that stepped down at `stepped_down_at`. Both times are in Unix seconds.
-fn remaining_cooldown(stepped_down_at: i64, now: i64) -> Duration {
-    STEP_DOWN_COOLDOWN.saturating_sub(Duration::from_secs(u64::try_from(now - stepped_down_at).unwrap_or_default()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_step_down_lasts_ten_minutes_despite_clock_differences() {
-        let at = 1_793_491_200;
-        let left = |now| remaining_cooldown(at, now).as_secs();
-        assert_eq!((left(at), left(at + 60), left(at + 600), left(at + 86_400)), (600, 540, 0, 0));
-        assert_eq!(left(at - 86_400), 600, "the clock of the new leader is a day behind");
-    }
 }

@@ -176,6 +176,8 @@ pub enum Request {
     Explain { name: InstanceName, patterns: Vec<String>, roles: ScopedRoles },
     /// Transfer leadership. The response is sent once this agent is no longer the leader.
     StepDown,
+    /// Transfer leadership to this voter. The response is sent once the transfer has begun.
+    TransferTo(MemberId),
     /// Remove a member that is down, and its vote.
     ForceLeave { caller: Caller, member: MemberId },
     /// Leave the cluster permanently, then stop. Served by any agent.
@@ -236,6 +238,8 @@ pub enum ChangeResponse {
     Reloaded(ReloadDiff),
     /// The expected successor after [`Request::StepDown`].
     SteppedDown(MemberId),
+    /// The epoch of the leader that accepted a [`Request::TransferTo`].
+    TransferAccepted(Epoch),
 }
 
 /// The result that a one-off run returns to its waiting caller.
@@ -485,6 +489,13 @@ pub enum ClusterCommand {
         /// Whether this process must never become the leader again.
         leaving: bool,
     },
+    /// Transfer leadership to a voter that an operator chose.
+    TransferTo {
+        /// That voter.
+        successor: MemberId,
+        /// A human-readable reason.
+        reason: String,
+    },
     /// Why a leadership transfer to a lower ID must wait. `None`: it may proceed.
     PostponeTransfer(Option<Postponement>),
     /// No local runs remain, so the leadership transfer may continue.
@@ -508,6 +519,7 @@ impl ClusterCommand {
     pub fn apply(self, cluster: &mut crate::cluster::Cluster, now: Now) {
         match self {
             Self::StepDown { reason, leaving } => cluster.step_down(&reason, leaving, now),
+            Self::TransferTo { successor, reason } => cluster.transfer_to(&successor, &reason, now),
             Self::PostponeTransfer(reason) => cluster.postpone_transfer(reason, now),
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(reason) => cluster.end_lease(&reason, now),

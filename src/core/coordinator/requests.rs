@@ -126,9 +126,11 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             Ok(Unchanged(ChangeResponse::Instances(cx.state.tasks.waits().instances(&task, limit))))
         }
         Request::ShowInputs { task } => Ok(Unchanged(ChangeResponse::Inputs(cx.inputs(&task)?))),
-        Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
-            unreachable!("other state machines handle these requests")
-        }
+        Request::Reload(..)
+        | Request::StepDown
+        | Request::TransferTo(_)
+        | Request::Leave
+        | Request::ForceLeave { .. } => unreachable!("other state machines handle these requests"),
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, Local};
 
-use super::{Obstacle, ObstacleKind, TaskName};
+use super::{Obstacle, ObstacleKind, Successors, TaskName};
 use crate::hold::Hold;
 
 /// The holds of all tasks. A name can have holds before its task exists.
@@ -23,6 +23,8 @@ pub(super) struct Holds {
     pause: Option<Obstacle>,
     /// The tasks that wait for the next leader.
     deferred: AffectedTasks,
+    /// `None` until the leader has the voters' reports, and if runs are delegated.
+    successors: Option<Successors>,
     /// The tasks whose obstacles have changed since [`Self::take_affected`].
     changed: AffectedTasks,
 }
@@ -146,6 +148,18 @@ impl Holds {
         *deferred = tasks;
     }
 
+    /// Returns the agents that could replace this leader, if it executes all runs.
+    pub(super) fn successors(&self) -> Option<&Successors> {
+        self.successors.as_ref()
+    }
+
+    pub(super) fn set_successors(&mut self, successors: Option<Successors>) {
+        if self.successors != successors {
+            self.successors = successors;
+            self.changed = AffectedTasks::All;
+        }
+    }
+
     /// Releases all tasks that were waiting for the next leader.
     pub(super) fn end_transfer(&mut self) {
         self.deferred = AffectedTasks::default();
@@ -155,6 +169,7 @@ impl Holds {
     pub(super) fn clear_all_tasks(&mut self) {
         self.stored.clear();
         self.pushes.clear();
+        self.successors = None;
         self.task_obstacles.clear();
     }
 

@@ -4,6 +4,7 @@
 //! [`Next`] is only advice: the leader accepts it at that moment, and only a guard's or a window's overrides anything.
 
 use chrono::{DateTime, Local};
+use quorate_proto::MemberId;
 
 use super::gate::Gate;
 use super::holds::Holds;
@@ -25,6 +26,8 @@ pub struct Next {
     pub text: String,
     /// What an operator can run: to end the wait, or to retry sooner than the agent does.
     pub command: Option<String>,
+    /// The agent that the command makes the leader, if it transfers leadership.
+    pub successor: Option<MemberId>,
 }
 
 /// What happens next to a task.
@@ -69,6 +72,7 @@ impl Next {
             cause: Some(obstacle.kind),
             text: obstacle.text.clone(),
             command: obstacle.command().map(str::to_owned),
+            successor: None,
         }
     }
 
@@ -111,6 +115,9 @@ pub const BEFORE_OVERRIDE: [ObstacleKind; 7] = [
 /// Returns a task's next step.
 pub(super) fn decide(task: &TaskState, gate: Gate<'_>) -> Next {
     let next = own_step(task, gate.holds);
+    if let Some(ObstacleKind::Failed | ObstacleKind::Parked) = next.cause {
+        return gate.holds.successors().and_then(|successors| successors.advise(task, &next)).unwrap_or(next);
+    }
     let mut step = next.clone();
     let mut earlier = task;
     // No chain is longer than the list of tasks.
@@ -152,6 +159,7 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
             cause: None,
             text: text.to_owned(),
             command: None,
+            successor: None,
         };
     };
     let wait = Next::wait_for(&cause);

@@ -249,6 +249,11 @@ impl Tasks {
 
     /// Handles what the latest checks of a member could not use. `None` is this agent, whether or not it is the leader.
     pub(crate) fn handle_outages(&mut self, member: Option<&MemberId>, outages: &Outages, at: Moment) {
+        // The reports bring this agent's own result only seconds later.
+        if let Some(mut successors) = self.holds.successors().cloned() {
+            successors.failing_targets.extend(outages.targets.iter().cloned());
+            self.holds.set_successors(Some(successors));
+        }
         // Other members matter only if they execute runs.
         let is_relevant = member.is_none() || self.scheduler.assigner.is_some();
         if is_relevant && self.outages.record(member, outages, at.mono) && self.scheduler.is_leader() {

@@ -37,6 +37,10 @@ pub(super) enum Missing {
     Terraform,
     Program,
     Route,
+    /// The SSH key of [`PUSH`], which works without it. Only `transfers` has this and the next fault.
+    Key,
+    /// The host key that [`PUSH`] needs. No check finds this.
+    HostKey,
 }
 
 const ALL_MISSING: [Missing; 4] = [Missing::Consul, Missing::Terraform, Missing::Program, Missing::Route];
@@ -108,7 +112,12 @@ impl World {
 
     /// Whether a run of this task fails on this host.
     pub(super) fn cannot_execute(&self, host: usize, task: &str) -> bool {
-        let needs = [(MODULE, Missing::Terraform), (SCRIPT, Missing::Program), (PUSH, Missing::Route)];
+        let needs = [
+            (MODULE, Missing::Terraform),
+            (SCRIPT, Missing::Program),
+            (PUSH, Missing::Route),
+            (PUSH, Missing::HostKey),
+        ];
         needs.into_iter().any(|(name, missing)| name == task && self.is_missing(host, missing))
     }
 

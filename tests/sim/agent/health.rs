@@ -29,6 +29,7 @@ pub(super) enum Defect {
     NoTaskIsReported,
     EveryStartIsReady,
     NoTieIsBroken,
+    AnySuccessorIsTaken,
     FullDiskIsFinal,
     PushIsUnchecked,
 }

@@ -121,13 +121,24 @@ impl World {
         outcome
     }
 
-    /// A missing program blocks its task, but fails no check.
+    /// A missing program or key blocks its task, but fails no check.
     fn check_machine(&mut self, life: ProcessId) -> CheckOutcome {
-        let blocked = self.is_missing(life.host, Missing::Program).then(|| SCRIPT.into());
-        let unmet = blocked.clone().map(|task| (task, "no such file".to_owned())).into_iter().collect();
-        self.process(life).unwrap().probes.checks.record_unmet_requirements(unmet);
-        let blocked = BlockedTasks { as_executor: blocked.into_iter().collect(), ..BlockedTasks::default() };
-        CheckOutcome { blocked, ..CheckOutcome::default() }
+        let mut as_executor = BTreeSet::new();
+        as_executor.extend(self.is_missing(life.host, Missing::Program).then(|| SCRIPT.into()));
+        let command = if self.scenario.has_drills() { "ssh -i /key device" } else { "push" };
+        let argv: Vec<String> = command.split(' ').map(str::to_owned).collect();
+        let opened = if self.is_missing(life.host, Missing::Key) { Err(()) } else { Ok(()) };
+        let process = self.process(life).unwrap();
+        let Probes { checks, record, .. } = &mut process.probes;
+        let mut keys = record.key_checks(process.cluster.view());
+        as_executor.extend(keys.missing_key(&argv, |_| opened).map(|_| PUSH.into()));
+        let is_inconclusive = keys.is_inconclusive();
+        checks.observe_keys(keys);
+        let blocked = BlockedTasks { as_executor, ..BlockedTasks::default() };
+        checks.record_unmet_requirements(
+            blocked.as_executor.iter().map(|task| (task.clone(), "no such file".to_owned())).collect(),
+        );
+        CheckOutcome { blocked, is_inconclusive, failure: None }
     }
 
     fn check_device(&mut self, life: ProcessId) -> CheckOutcome {

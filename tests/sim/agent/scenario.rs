@@ -264,7 +264,12 @@ impl Scenario {
     pub(super) const TIES: Self = Self { name: "agent-eligibility-ties", ..Self::HEALTH };
     const TIES_PAIR: Self = Self { name: "agent-eligibility-ties-pair", agents: 2, ..Self::HEALTH };
     const TIES_DELEGATED: Self = Self { name: "agent-eligibility-ties-delegated", delegates: true, ..Self::HEALTH };
+    /// The tasks from `eligibility`, with the requests and faults from `transfers`.
+    pub(super) const DRILLS: Self = Self { name: "agent-eligibility-drills", ..Self::HEALTH };
+    const DRILLS_FIVE: Self = Self { name: "agent-eligibility-drills-five", agents: 5, ..Self::HEALTH };
     pub(super) const ALL: &[Self] = &[
+        Self::DRILLS,
+        Self::DRILLS_FIVE,
         Self::PUSHES,
         Self::APPLY_FAULTS,
         Self::APPLY_FAULTS_DELEGATED,
@@ -404,7 +409,19 @@ impl Scenario {
 
     /// Returns the events that must occur in a seed range of this scenario.
     pub(super) fn due(&self) -> &'static [&'static str] {
-        if self.name == Self::TIES_PAIR.name {
+        if self.has_drills() {
+            &[
+                "whole drills",
+                "successors lost in transfer",
+                "successors lost later",
+                "drills ended early",
+                "refused transfers",
+                "helpful transfers",
+                "useless transfers",
+                "missing keys",
+                "keys that nobody has",
+            ]
+        } else if self.name == Self::TIES_PAIR.name {
             &["shared slowdowns", "broken routes"]
         } else if self.has_ties() {
             &["shared slowdowns", "busy slow leaders", "idle slow leaders", "broken routes"]
@@ -504,6 +521,10 @@ impl Scenario {
 
     pub(super) fn checks_eligibility(&self) -> bool {
         self.name.starts_with(Self::ELIGIBILITY.name)
+    }
+
+    pub(super) fn has_drills(&self) -> bool {
+        self.name.starts_with(Self::DRILLS.name)
     }
 
     pub(super) fn has_ties(&self) -> bool {

@@ -181,6 +181,9 @@ impl World {
         for host in 0..self.hosts.len() {
             self.after_random(200 * MS, move |world| world.start(host));
         }
+        if self.scenario.has_drills() {
+            return self.play_transfers();
+        }
         if self.scenario.has_ties() {
             return self.play_ties();
         }

@@ -86,9 +86,11 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
         let advice = row.task.advice_for(obstacle);
         let is_distant =
             advice.at.as_deref().and_then(|at| time::parse(at, &row.now)).is_some_and(|at| at - row.now > LONG_BACKOFF);
-        let is_needed = advice.actor == Actor::Operator || obstacle.command.is_some() || is_distant;
+        let is_needed =
+            advice.actor == Actor::Operator || obstacle.command.is_some() || is_distant || advice.successor.is_some();
         let Some(command) = advice.command.filter(|_| is_needed) else { continue };
         let purpose = match advice.cause.and_then(|cause| cause.known()) {
+            _ if advice.successor.is_some() => "To try another leader for",
             Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
             Some(ObstacleKind::Guard) => {
                 steps.push(Step {

@@ -28,6 +28,8 @@ pub enum Postponement {
     ActiveRuns,
     /// An operator recently asked the successor to step down.
     SteppedDown,
+    /// An operator recently transferred leadership to this leader.
+    ChosenLeader,
     /// The successor has not shown that it can run the tasks.
     Ineligible,
 }

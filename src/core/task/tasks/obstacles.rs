@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::hold::Hold;
 use crate::task::holds::{Holds, PushProgress};
 use crate::task::task_states::TaskStates;
-use crate::task::{Moment, Obstacle, ObstacleKind, TaskName};
+use crate::task::{Moment, Obstacle, ObstacleKind, Successors, TaskName};
 
 /// Sets holds, the pause, the wait for a leadership transfer, and the obstacles of individual tasks.
 pub(crate) struct ObstacleHandler<'a> {
@@ -61,6 +61,11 @@ impl ObstacleHandler<'_> {
                 .is_some()
         });
         self.holds.defer_to_next_leader(tasks);
+    }
+
+    /// Sets the agents that could replace this leader, which the next step of a failing task may name.
+    pub(crate) fn set_successors(&mut self, successors: Option<Successors>) {
+        self.holds.set_successors(successors);
     }
 
     /// Makes all tasks and their retries wait for the next leader.

@@ -12,6 +12,7 @@ mod outputs;
 mod pools;
 mod repeats;
 mod stalls;
+mod successors;
 mod wait;
 
 use super::data::{named, on_services, service};
