@@ -38,6 +38,11 @@ fn haproxy_fleet() {
 }
 
 #[test]
+fn failover_drill() {
+    passes("scripts/suites/haproxy --drill");
+}
+
+#[test]
 fn fleet_generator() {
     passes("scripts/suites/haproxy --only-generator");
 }

@@ -12,7 +12,7 @@ from ..hosts import Host
 from ..isolated import attempt, check, run, wait_until
 from ..readme import execute, sections
 from .master import LIMIT
-from .site import BACKEND_FILE, CONSUL, Instance, Site, task_wait
+from .site import BACKEND_FILE, CONSUL, Instance, Site, agent_id, task_wait
 from .traffic import Stream, connect, no_failed_request, sample, send
 
 
@@ -182,7 +182,7 @@ def roll_out_and_kill_leader(site: Site) -> None:
             site.add(new)
             site.retire(old)
     leader = site.api.get("/status/cluster")["leader"]
-    check(leader in [host.name for host in site.agents], "another agent finished the rollout", leader)
+    check(leader in map(agent_id, site.agents), "another agent finished the rollout", leader)
     check(site.master.worker() == worker, "HAProxy was not reloaded")
     site.check_serves("after the rollout")
 

@@ -66,6 +66,11 @@ def task_wait(*flags: str) -> None:
     run("quorate", "task", "wait", f"-timeout={LIMIT}s", *flags, "lb")
 
 
+def agent_id(host: Host) -> str:
+    """The ID that the manual uses for the agent on this host."""
+    return f"edge-{host.address.rpartition('.')[2]}"
+
+
 class Balancer(Host):
     """A machine with HAProxy and the sshd of conda-forge. Debian's would start a service on the developer's machine."""
 
@@ -84,8 +89,13 @@ class Balancer(Host):
         self.run(f"""set -e; ip route add 10.0.1.0/24 via {WORKSTATION}
             getent passwd sshd || useradd --system sshd; mkdir -p /var/empty
             rm -f {key} {key}.pub; ssh-keygen -q -t ed25519 -N '' -f {key}""")
-        self.sshd = self.start(f"{sshd} -D -e -f /dev/null -h {key} -o PidFile=none")
-        until("sshd listens", lambda: "Server listening" in self.log.read_text(), limit=LIMIT)
+        self.sshd_command = f"{sshd} -D -e -f /dev/null -h {key} -o PidFile=none"
+        self.start_sshd()
+
+    def start_sshd(self) -> None:
+        logged = len(self.log.read_text())
+        self.sshd = self.start(self.sshd_command)
+        until("sshd listens", lambda: "Server listening" in self.log.read_text()[logged:], limit=LIMIT)
 
     def path(self, path: str) -> Path:
         return Path(f"/proc/{self.pid}/root{path}")
@@ -136,12 +146,12 @@ class Site:
 
     def leader(self) -> Host:
         name = until("the cluster has a leader", lambda: self.api.get("/status/cluster").get("leader"), limit=LIMIT)
-        return next(host for host in self.agents if host.name == name)
+        return next(host for host in self.agents if agent_id(host) == name)
 
     def start_agent(self, host: Host, key: str) -> None:
         seeds = [f"{agent.address}:8559" for agent in self.agents]
         config = membership(f"{host.address}:8559", seeds, profile="calm", encrypt=key)
-        config |= {"id": host.name, "http_addr": "0.0.0.0:8558", "insecure": True}
+        config |= {"id": agent_id(host), "http_addr": "0.0.0.0:8558", "insecure": True}
         config |= {"consul": {"address": f"{WORKSTATION}:8500", "service_registration": {"enabled": False}}}
         host.run("getent passwd quorate || useradd --system --home-dir /var/lib/quorate quorate")
         host.run("rm -rf /etc/quorate /var/lib/quorate; mkdir /etc/quorate; install -d -o quorate /var/lib/quorate")
