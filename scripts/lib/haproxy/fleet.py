@@ -13,7 +13,7 @@ from pathlib import Path
 
 from ..harness import until
 from ..hosts import WORKSTATION
-from ..isolated import check, wait_until
+from ..isolated import attempt, check, wait_until
 from ..isolated import run as run_command
 from ..readme import execute, sections
 from .master import ALL_BACKENDS, LIMIT
@@ -177,6 +177,20 @@ def check_removal(fleet: Fleet) -> None:
     check(devices == [fleet.site.addresses()] * 3, "neither the firewall nor HAProxy has its instance", devices)
 
 
+def add_conflicting_backend(fleet: Fleet) -> None:
+    """A second backend with the same name would keep HAProxy from starting."""
+    for balancer in fleet.balancers:
+        balancer.run("echo backend legacy >>/etc/haproxy/haproxy.cfg")
+    services = Path("services").read_text()
+    Path("services").write_text(f"{services}legacy 1\n")
+    has_succeeded, output = attempt("bash", "-ec", fleet.commands["Add a service"])
+    is_installed = any(lb.path("/etc/haproxy/backends/legacy.cfg").exists() for lb in fleet.balancers)
+    is_refused = not has_succeeded and "same name" in output
+    check(is_refused and not is_installed, "a backend that HAProxy already has is not installed", output)
+    Path("services").write_text(services)
+    Path("backends/legacy.cfg").unlink()
+
+
 def count_logins(fleet: Fleet) -> None:
     with fleet.traffic("while an instance is replaced"):
         before = fleet.logins()
@@ -215,6 +229,7 @@ def hang_first_machine(fleet: Fleet) -> None:
 
 def run(fleet: Fleet) -> None:
     check_removal(fleet)
+    add_conflicting_backend(fleet)
     fleet.grow()
     count_logins(fleet)
     hang_first_machine(fleet)
