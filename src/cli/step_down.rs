@@ -55,7 +55,8 @@ pub(super) fn run(args: &StepDownArgs) -> Result<(), Failure> {
 fn transfer(client: &Client, successor: &str, args: &StepDownArgs) -> Result<(), Failure> {
     let value = match client.send(TRANSFER_LEADERSHIP, &json!(TransferWanted { member: successor.to_owned() })) {
         Err(ClientError::Api { status, .. }) if status == 404 => {
-            let advice = "the leader or this agent is too old for -to, and nothing was changed: upgrade all agents";
+            let advice = "the leader or this agent is too old for -to, and nothing was changed: upgrade the leader, and \
+                          send the request to an upgraded agent";
             return Err(Failure::new(format!("{CONTEXT}\n{advice}")));
         }
         response => with_context(response, CONTEXT)?,
@@ -69,7 +70,7 @@ fn transfer(client: &Client, successor: &str, args: &StepDownArgs) -> Result<(),
         if leader.id != successor {
             let leader = clean(&leader.id);
             return Err(Failure::new(format!(
-                "{next} did not take over, and {leader} is now the leader\nto find out why, run `quorate status`"
+                "{next} did not take over, and {leader} is the leader\nto check {next}, run `quorate status`"
             )));
         }
         let note = leader.lowest_voter.map(|lowest| failback_note(&lowest, successor)).unwrap_or_default();

@@ -125,6 +125,13 @@ impl EligibilityTracker {
         self.is_flagged_ineligible(member) || self.voter(member).rank == Rank::Outranked
     }
 
+    /// Whether a voter's ineligible flag will be cleared unless its reports change.
+    pub(super) fn is_recovering(&self, member: &MemberId) -> bool {
+        let voter = self.voter(member);
+        let is_best = voter.rank == Rank::Best && self.drawback(member).is_none();
+        self.is_flagged_ineligible(member) && is_best && voter.eligibility != Eligibility::Ineligible
+    }
+
     /// Whether this leader is the only voter that is not known to be ineligible. A report is considered even before the
     /// voter is flagged as ineligible. A voter that passes its health checks is eligible, even if it cannot run some
     /// individual tasks.

@@ -4,21 +4,21 @@
 //! broke during the failover looks the same, so only an operator makes the transfer. An error's text cannot tell them
 //! apart: a missing key and a revoked key both give "Permission denied".
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::{Epoch, MemberId};
 
-use super::Next;
 use super::report::{RunEvent, RunResult};
 use super::task_state::TaskState;
+use super::{Next, TaskName};
 
 /// What a leader that executes all runs knows about the agents that could replace it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Successors {
     pub(crate) leader: MemberId,
     pub(crate) epoch: Epoch,
-    /// The voters to which the leader would transfer leadership on request.
-    pub(crate) candidates: BTreeSet<MemberId>,
+    /// The voters to which the leader would transfer leadership on request, with the tasks that each cannot run.
+    pub(crate) candidates: BTreeMap<MemberId, BTreeSet<TaskName>>,
     /// The targets whose latest `check` failed on any agent.
     pub(crate) failing_targets: BTreeSet<String>,
 }
@@ -30,7 +30,8 @@ impl Successors {
             return None;
         }
         let other = self.other_successful_agent(task)?;
-        let successor = self.candidates.get(other).or(self.candidates.first())?;
+        let candidates = self.candidates.iter().filter(|(_, blocked)| !blocked.contains(&task.definition.spec.name));
+        let successor = candidates.map(|(id, _)| id).min_by_key(|id| *id != other)?;
         let leader = &self.leader;
         let deadline = if leader < successor {
             format!(". {leader} has the lower ID, so repair or stop it within ten minutes")

@@ -49,7 +49,9 @@ fn a_flapping_voter_waits_longer_each_time_to_become_eligible() {
     let mut leader = Leader::new("a2");
     for wait in [10, 20, 40, 80, 160, 320, 320] {
         assert_eq!(leader.hear([Ineligible, Eligible, Eligible], 12), [MarkIneligible(id("a1"))]);
+        assert!(!leader.abilities.is_recovering(&id("a1")));
         assert_eq!(leader.hear([Eligible; 3], wait), []);
+        assert!(leader.abilities.is_recovering(&id("a1")));
         assert_eq!(leader.hear([Eligible; 3], 2), [MarkEligible(id("a1"))], "{wait}");
     }
 }

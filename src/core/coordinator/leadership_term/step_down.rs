@@ -104,11 +104,15 @@ pub(super) fn successors(epoch: Epoch, reports: &BTreeMap<MemberId, EligibilityR
     let view = &state.view;
     let others = view.members.iter().filter(|member| member.voter && member.id != view.observer);
     let accepted = others.filter(|member| check_mode(view).is_ok() && check_successor(&member.id, state).is_ok());
+    let blocked_tasks = |id| {
+        let blocked = reports.get(id).and_then(|report| report.blocked.as_ref());
+        blocked.map(|blocked| &blocked.as_leader | &blocked.as_executor).unwrap_or_default()
+    };
     let outages = reports.values().filter_map(|report| report.outages.as_ref());
     Successors {
         leader: view.observer.clone(),
         epoch,
-        candidates: accepted.map(|member| member.id.clone()).collect_set(),
+        candidates: accepted.map(|member| (member.id.clone(), blocked_tasks(&member.id))).collect_map(),
         failing_targets: outages.flat_map(|outages| &outages.targets).cloned().collect_set(),
     }
 }
@@ -145,9 +149,11 @@ fn check_successor(id: &MemberId, state: &State) -> Result<(), String> {
         Some(member) if !member.voter => "is not a voter (see `quorate members`)",
         Some(member) if is_too_old(member, view) => "is too old for the cluster version: upgrade it",
         Some(_) if !view.can_replicate(id) => "cannot replicate (see `quorate status`)",
-        Some(_) if state.eligibility.is_passed_over(id) => {
-            "is ineligible, or has not been eligible for long enough (see `quorate status`)"
+        Some(_) if state.eligibility.is_recovering(id) => {
+            "has recovered, but stays ineligible for ten seconds, or up to about five minutes after repeated \
+             failures: retry then"
         }
+        Some(_) if state.eligibility.is_passed_over(id) => "is ineligible (see `quorate status`)",
         Some(_) => return Ok(()),
     };
     Err(format!("cannot transfer leadership: {id} {problem}"))

@@ -35,6 +35,12 @@ fn the_next_candidate_replaces_an_agent_that_would_be_refused() {
 }
 
 #[test]
+fn an_agent_that_cannot_run_the_task_is_not_advised() {
+    assert_eq!(failing(&[run(Success, "a0")], &["a0", "a3"]).advice(), "quorate step-down -to a3");
+    assert_eq!(failing(&[run(Success, "a0")], &["a0"]).advice(), RETRY);
+}
+
+#[test]
 fn the_history_decides_whether_another_leader_could_help() {
     const TRANSFER: &str = "quorate step-down -to a1";
     let skipped = |agent| RunEvent { is_skipped: true, ..run(Success, agent) };
@@ -80,6 +86,7 @@ fn run(result: RunResult, agent: &str) -> RunEvent {
 }
 
 /// Creates the leader `a2`, on which the task `lb` has just failed after these runs, the oldest of which is first.
+/// The candidate `a0` reports that it cannot run the task.
 fn failing(earlier_runs: &[RunEvent], candidates: &[&str]) -> World {
     let mut world = World::new(vec![without_retry(at("lb", &["x"]))]);
     let targets = [("x".to_owned(), Target { max_parallel: 1, min_interval: Duration::ZERO })].into();
@@ -87,10 +94,11 @@ fn failing(earlier_runs: &[RunEvent], candidates: &[&str]) -> World {
     let history = SavedHistory { events: earlier_runs.iter().rev().cloned().collect(), ..SavedHistory::default() };
     world.tasks.failover().restore([("lb".into(), history)].into(), &BTreeSet::new());
     world.lead(2);
+    let blocked_tasks = |agent: &str| BTreeSet::from([if agent == "a0" { "lb" } else { "other" }.into()]);
     world.tasks.obstacles().set_successors(Some(Successors {
         leader: id("a2"),
         epoch: Epoch(2),
-        candidates: candidates.iter().map(|name| id(name)).collect(),
+        candidates: candidates.iter().map(|name| (id(name), blocked_tasks(name))).collect(),
         failing_targets: BTreeSet::new(),
     }));
     let start = world.started();
