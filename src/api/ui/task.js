@@ -204,10 +204,21 @@ export function taskPage(name, initialTab, context) {
 
   const act = async (question) => { if (await confirmAndSend(question)) context.refresh(); };
 
+  /** Asks to confirm a run. It reads the task again, because the run would override a guard that has tripped since the last refresh. */
+  async function runNow() {
+    const task = (await get(`v1/cluster/tasks?task=${encode(name)}`)).body.tasks.find((one) => one.name === name);
+    const guard = task?.obstacles?.find((obstacle) => obstacle.name === "guard");
+    await act({
+      title: `Run ${name} now?`,
+      text: task?.activity.state === "running" ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
+      button: "Start run", method: "POST", path: `${path}/run`, done: `Requested a run of ${name}`,
+      ...guard && { title: `Override the guard of ${name}?`, text: `The guard has tripped: ${guard.text}.`, button: "Override guard" },
+    });
+  }
+
   function buttons(task, definition, denial, refresh) {
     const button = (text, onclick, disabled) => actionButton(denial, { key: text, onclick, disabled }, text);
     const running = task.activity.state === "running";
-    const guard = task.obstacles?.find((it) => it.name === "guard");
     const setEnabled = (enabled) => act({
       title: `${enabled ? "Enable" : "Disable"} ${name}?`,
       text: enabled ? "The task will run when its condition triggers it." : `The task will not run until you enable it${running ? ". The active run will continue" : ""}.`,
@@ -220,11 +231,7 @@ export function taskPage(name, initialTab, context) {
         button: "Start retry", method: "POST", path: `${path}/retry`, done: `Requested a retry of ${name}`,
       })) : null,
       // The agent rejects run requests for a disabled task.
-      task.enabled ? button("Run now", () => act({
-        title: `Run ${name} now?`, text: running ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
-        button: "Start run", method: "POST", path: `${path}/run`, done: `Requested a run of ${name}`,
-        ...guard && { title: `Override the guard of ${name}?`, text: `The guard has tripped: ${guard.text}.`, button: "Override guard" },
-      })) : null,
+      task.enabled ? button("Run now", () => runNow().catch((error) => showError(error.message))) : null,
       definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
       running ? button("Cancel run", () => cancelRun(name, task.grace).then(refresh)) : null,
       task.enabled ? button("Disable", () => setEnabled(false)) : button("Enable", () => setEnabled(true)));
