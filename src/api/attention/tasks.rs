@@ -1,13 +1,11 @@
 //! The problems of one task.
 
 use quorate_core::task::report::RunResult;
-use quorate_core::task::{ObstacleKind, Trigger};
+use quorate_core::task::{ObstacleKind, Tag, Trigger};
 use quorate_report::error_summary;
 
 use crate::bodies::{AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
 
-/// Obstacles that result from, or wait for, an operator's decision. These are not faults.
-const OPERATOR_DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
 /// The maximum number of resources listed for drift or a hold. `task show` lists more.
 const RESOURCES_MAX: usize = 5;
 
@@ -82,7 +80,7 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 }
 
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
-    let is_decision = obstacle.chosen || obstacle.name.is_any(&OPERATOR_DECISIONS);
+    let is_decision = obstacle.chosen || obstacle.name.has(Tag::Decision);
     let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
     let advice = task.advice_for(obstacle);
     ProblemBody {

@@ -1,22 +1,11 @@
 //! The body for a task's next step, and the advice that a client derives from it.
 
-use quorate_core::task::ObstacleKind;
-use quorate_core::task::next::{Actor, BEFORE_OVERRIDE, ENDS_WAIT, NextAction};
+use quorate_core::task::next::{Actor, NextAction};
+use quorate_core::task::{ObstacleKind, Tag};
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
 use super::{ClusterTaskBody, ObstacleBody};
-
-/// The causes for which the leader refuses the request that another obstacle asks for.
-const REFUSES_RUNS: [ObstacleKind; 7] = [
-    ObstacleKind::Disabled,
-    ObstacleKind::Unreadable,
-    ObstacleKind::RevisionUnusable,
-    ObstacleKind::Held,
-    ObstacleKind::ClusterVersion,
-    ObstacleKind::Undefined,
-    ObstacleKind::Guard,
-];
 
 api_enum!(NextAction: Idle = "idle", Run = "run", Finish = "finish", Retry = "retry", PushState = "push-state", Wait = "wait");
 api_enum!(Actor: Agent = "agent", Operator = "operator");
@@ -51,34 +40,40 @@ pub struct NextBody {
     pub successor: Option<String>,
 }
 
+impl OpenEnum<ObstacleKind> {
+    /// Whether this release knows the kind, and gives it the tag.
+    pub fn has(&self, tag: Tag) -> bool {
+        self.known().is_some_and(|kind| kind.has(tag))
+    }
+}
+
 impl NextBody {
-    /// Whether the cause is one of these.
-    pub fn is_caused_by(&self, kinds: &[ObstacleKind]) -> bool {
-        self.cause.as_ref().is_some_and(|cause| cause.is_any(kinds))
+    /// Whether the cause has this tag.
+    pub fn is_caused_by(&self, tag: Tag) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.has(tag))
     }
 
     /// Whether a caller should stop waiting for a requested run.
     pub fn ends_wait(&self) -> bool {
-        self.actor == Actor::Operator && self.is_caused_by(&ENDS_WAIT)
+        self.actor == Actor::Operator && self.is_caused_by(Tag::EndsWait)
     }
 }
 
 impl ObstacleBody {
     /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause or comes
-    /// [before an override](BEFORE_OVERRIDE), and otherwise its own text and command. That is also the fallback for an agent that sends no next step.
+    /// [before an override](Tag::BeforeOverride), and otherwise its own text and command. That is also the fallback for an agent that sends no next step.
     pub fn advice(&self, next: Option<&NextBody>) -> NextBody {
         if let Some(next) = next.filter(|next| next.cause.as_ref() == Some(&self.name)) {
             return next.clone();
         }
-        if let Some(next) = next.filter(|next| self.name == ObstacleKind::Guard && next.is_caused_by(&BEFORE_OVERRIDE))
+        if let Some(next) =
+            next.filter(|next| self.name == ObstacleKind::Guard && next.is_caused_by(Tag::BeforeOverride))
         {
             return NextBody { text: format!("{}. Apart from that, {}", self.text, next.text), ..next.clone() };
         }
-        let is_refused = next.is_some_and(|next| next.is_caused_by(&REFUSES_RUNS))
-            && self.name.known().is_some_and(ObstacleKind::asks_for_run);
-        let is_retry = self.name.is_any(&[ObstacleKind::Failed, ObstacleKind::Retry, ObstacleKind::Parked]);
+        let is_refused = next.is_some_and(|next| next.is_caused_by(Tag::RefusesRuns)) && self.name.has(Tag::AsksForRun);
         NextBody {
-            action: if is_retry { NextAction::Retry } else { NextAction::Wait }.into(),
+            action: if self.name.has(Tag::Retried) { NextAction::Retry } else { NextAction::Wait }.into(),
             at: self.until.clone().filter(|_| !is_refused),
             actor: if self.command.is_some() { Actor::Operator } else { Actor::Agent }.into(),
             cause: Some(self.name.clone()),

@@ -208,7 +208,7 @@ impl<'a> Digest<'a> {
         match self.next_step() {
             Some(next) => {
                 let is_retry = next.action.is_any(&[NextAction::Retry, NextAction::PushState])
-                    || next.is_caused_by(&[ObstacleKind::Failed]);
+                    || next.cause == Some(ObstacleKind::Failed.into());
                 Some(format!("{} in {}", if is_retry { "retries" } else { "resumes" }, remaining(next.at.as_deref()?)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,

@@ -9,7 +9,7 @@ use quorate_proto::MemberId;
 use super::gate::Gate;
 use super::holds::Holds;
 use super::task_state::TaskState;
-use super::{Obstacle, ObstacleKind, RunKind, retry_command};
+use super::{Obstacle, ObstacleKind, RunKind, Tag, retry_command};
 
 /// A task's next step. It is derived from the scheduler's state, and never stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub enum Actor {
 impl Next {
     /// Returns the step that follows from one obstacle alone.
     pub fn wait_for(obstacle: &Obstacle) -> Self {
-        let needs_upgrade_or_files = matches!(obstacle.kind, ObstacleKind::ClusterVersion | ObstacleKind::FilesWait);
+        let needs_operator = obstacle.command().is_some() || obstacle.kind.has(Tag::NeedsChange);
         Self {
             action: match obstacle.kind {
                 ObstacleKind::Running => NextAction::Finish,
@@ -68,7 +68,7 @@ impl Next {
                 _ => NextAction::Wait,
             },
             at: obstacle.until(),
-            actor: if obstacle.command().is_some() || needs_upgrade_or_files { Actor::Operator } else { Actor::Agent },
+            actor: if needs_operator { Actor::Operator } else { Actor::Agent },
             cause: Some(obstacle.kind),
             text: obstacle.text.clone(),
             command: obstacle.command().map(str::to_owned),
@@ -91,26 +91,11 @@ impl Next {
         self.as_obstacle().filter(|cause| cause.kind == obstacle.kind).unwrap_or_else(|| obstacle.clone())
     }
 
-    /// Whether a caller should stop waiting for a requested run, because of [`ENDS_WAIT`].
+    /// Whether a caller should stop waiting for a requested run, because of [`Tag::EndsWait`].
     pub fn ends_wait(&self) -> bool {
-        self.actor == Actor::Operator && self.cause.is_some_and(|cause| ENDS_WAIT.contains(&cause))
+        self.actor == Actor::Operator && self.cause.is_some_and(|cause| cause.has(Tag::EndsWait))
     }
 }
-
-/// The causes for which a caller stops waiting for a requested run if an operator must act. A caller outlasts all others,
-/// because they are intended or tend to clear by themselves.
-pub const ENDS_WAIT: [ObstacleKind; 3] = [ObstacleKind::Held, ObstacleKind::EarlierTask, ObstacleKind::NoOutputs];
-
-/// The causes whose step replaces the advice to override a guard, because an override does not resolve them.
-pub const BEFORE_OVERRIDE: [ObstacleKind; 7] = [
-    ObstacleKind::Parked,
-    ObstacleKind::StateLocked,
-    ObstacleKind::Retry,
-    ObstacleKind::Cancelled,
-    ObstacleKind::Failed,
-    ObstacleKind::StaleRun,
-    ObstacleKind::Order,
-];
 
 /// Returns a task's next step.
 pub(super) fn decide(task: &TaskState, gate: Gate<'_>) -> Next {
@@ -204,13 +189,13 @@ fn cause(task: &TaskState) -> Option<Obstacle> {
     // These keep a task out of sync while its runs continue, so whatever concerns those runs comes first.
     let lets_runs_pass = |kind: ObstacleKind| match kind {
         ObstacleKind::Guard => task.kept_inputs().is_some(),
-        kind => kind.is_about_edit() || matches!(kind, ObstacleKind::SourceFailing | ObstacleKind::Order),
+        kind => kind.has(Tag::Partial),
     };
     let of_runs = task.out_of_sync_reason(|kind| !lets_runs_pass(kind)).filter(|obstacle| !obstacle.is_intentional());
     // A pause or a window defers the retry of a task that keeps its instances. The override would be the only other advice.
     let failure_behind_guard = || {
         let mut obstacles = task.visible_obstacles().into_iter();
-        obstacles.find(|it| BEFORE_OVERRIDE.contains(&it.kind) && !lets_runs_pass(it.kind))
+        obstacles.find(|it| it.kind.has(Tag::BeforeOverride) && !lets_runs_pass(it.kind))
     };
     let is_guarded = out_of_sync.reason.kind == ObstacleKind::Guard && lets_runs_pass(ObstacleKind::Guard);
     let cause =
@@ -218,7 +203,7 @@ fn cause(task: &TaskState) -> Option<Obstacle> {
     let deeper_cause = match cause.kind {
         ObstacleKind::NoInputs => task.obstacles.iter().find(|obstacle| obstacle.kind == ObstacleKind::SourceFailing),
         // The guard would refuse the retry.
-        kind if kind.asks_for_run() || kind == ObstacleKind::Parked => {
+        kind if kind.has(Tag::AsksForRun) || kind == ObstacleKind::Parked => {
             task.blocking_obstacles(RunKind::Apply).find(|obstacle| obstacle.kind == ObstacleKind::Guard)
         }
         _ => None,

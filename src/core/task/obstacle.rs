@@ -20,7 +20,8 @@ const DEVICE_RUNS: &[RunKind] =
 const NONE: &[RunKind] = &[];
 
 macro_rules! obstacles {
-    ($($(#[$doc:meta])* $kind:ident = $name:literal, stops $stops:expr, $waiver:expr, $wait:expr;)*) => {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal, stops $stops:expr, waiver $waiver:ident, $wait:ident,
+       [$($tag:ident),*];)*) => {
         /// The kinds of obstacle, in priority order. The reason shown for an out-of-sync task is its first obstacle
         /// that needs an operator's decision, or else its first obstacle.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +35,9 @@ macro_rules! obstacles {
 
             fn row(self) -> Row {
                 match self {
-                    $(Self::$kind => Row { name: $name, stops: $stops, waiver: $waiver, wait: $wait },)*
+                    $(Self::$kind => Row {
+                        name: $name, stops: $stops, waiver: Waiver::$waiver, wait: WaitKind::$wait, tags: &[$(Tag::$tag),*],
+                    },)*
                 }
             }
         }
@@ -43,74 +46,74 @@ macro_rules! obstacles {
 
 obstacles! {
     /// An operator disabled the task.
-    Disabled = "disabled", stops REGULAR_RUNS, Waiver::None, WaitKind::Intentional;
+    Disabled = "disabled", stops REGULAR_RUNS, waiver None, Intentional, [RefusesRuns];
     /// The leader cannot decode a stored record of the task.
-    Unreadable = "unreadable", stops ALL, Waiver::None, WaitKind::OutOfSync;
+    Unreadable = "unreadable", stops ALL, waiver None, OutOfSync, [RefusesRuns, AlwaysShown];
     /// The leader is missing a secret or provider block that the revision references, or the revision is too large.
-    RevisionUnusable = "revision-unusable", stops APPLY_DRIFT_DESTROY, Waiver::None, WaitKind::OutOfSync;
+    RevisionUnusable = "revision-unusable", stops APPLY_DRIFT_DESTROY, waiver None, OutOfSync, [RefusesRuns];
     /// The task has a [`Hold`](crate::hold::Hold).
-    Held = "held", stops APPLY_DRIFT_DESTROY, Waiver::None, WaitKind::OutOfSync;
+    Held = "held", stops APPLY_DRIFT_DESTROY, waiver None, OutOfSync, [EndsWait, RefusesRuns, AlwaysShown];
     /// The task uses a feature that an agent in the cluster does not support.
-    ClusterVersion = "cluster-version", stops REGULAR_RUNS, Waiver::None, WaitKind::Delay;
+    ClusterVersion = "cluster-version", stops REGULAR_RUNS, waiver None, Delay, [NeedsChange, RefusesRuns];
     /// An operator paused the cluster.
-    Paused = "paused", stops APPLY_DRIFT_DESTROY, Waiver::Force, WaitKind::Intentional;
+    Paused = "paused", stops APPLY_DRIFT_DESTROY, waiver Force, Intentional, [];
     /// The task references a target, window or task that is not defined on the leader.
-    Undefined = "undefined", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
+    Undefined = "undefined", stops DEVICE_RUNS, waiver None, Delay, [RefusesRuns];
     /// The task's windows do not allow it to apply now.
-    Window = "window", stops WRITES, Waiver::Force, WaitKind::Intentional;
+    Window = "window", stops WRITES, waiver Force, Intentional, [];
     /// The leader is reading Terraform states to determine whether the task was renamed.
-    RenameCheck = "rename-check", stops ALL, Waiver::None, WaitKind::Delay;
+    RenameCheck = "rename-check", stops ALL, waiver None, Delay, [];
     /// A previous leader's run may still be in progress.
-    FormerRun = "former-run", stops ALL, Waiver::None, WaitKind::Delay;
+    FormerRun = "former-run", stops ALL, waiver None, Delay, [];
     /// A source has not sent its first response.
-    NoInputs = "no-inputs", stops ALL, Waiver::None, WaitKind::Delay;
+    NoInputs = "no-inputs", stops ALL, waiver None, Delay, [];
     /// The task needs the outputs of a task that has not stored any.
-    NoOutputs = "no-outputs", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
+    NoOutputs = "no-outputs", stops DEVICE_RUNS, waiver None, Delay, [EndsWait];
     /// The task's first apply is waiting for an earlier task's first successful run.
-    EarlierTask = "earlier-task", stops APPLIES, Waiver::None, WaitKind::Delay;
+    EarlierTask = "earlier-task", stops APPLIES, waiver None, Delay, [EndsWait];
     /// `min_instances` or `max_change_percent` rejects the current inputs.
-    Guard = "guard", stops REGULAR_RUNS, Waiver::AcceptLoss, WaitKind::Delay;
+    Guard = "guard", stops REGULAR_RUNS, waiver AcceptLoss, Delay, [AsksForRun, RefusesRuns];
     /// The task failed too many times in a row.
-    Parked = "parked", stops REGULAR_RUNS, Waiver::Request, WaitKind::Delay;
+    Parked = "parked", stops REGULAR_RUNS, waiver Request, Delay, [BeforeOverride, Retried, AlwaysShown];
     /// The task is deferred to the next leader because of a leadership transfer.
-    HandOver = "hand-over", stops ALL, Waiver::None, WaitKind::Delay;
+    HandOver = "hand-over", stops ALL, waiver None, Delay, [];
     /// One of the task's targets is in use, or was used too recently.
-    Target = "target", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
+    Target = "target", stops DEVICE_RUNS, waiver None, Delay, [];
     /// The latest revision failed validation. Runs use the previous revision.
-    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, WaitKind::OutOfSync;
+    RevisionRejected = "revision-rejected", stops NONE, waiver None, OutOfSync, [AboutEdit, Partial];
     /// An agent has a pending configuration change that has not taken effect.
-    FilesWait = "files-wait", stops NONE, Waiver::None, WaitKind::OutOfSync;
+    FilesWait = "files-wait", stops NONE, waiver None, OutOfSync, [NeedsChange, AboutEdit, Partial];
     /// A query is failing, so changes go undetected. Runs use its last response.
-    SourceFailing = "source-failing", stops NONE, Waiver::None, WaitKind::OutOfSync;
+    SourceFailing = "source-failing", stops NONE, waiver None, OutOfSync, [Partial];
 
     // The remaining kinds block no run. They describe the progress of the next run, or why none is due.
 
     /// A plan is awaiting approval.
-    Approval = "approval", stops NONE, Waiver::None, WaitKind::Delay;
+    Approval = "approval", stops NONE, waiver None, Delay, [Decision];
     /// No member can execute the run. The scheduler keeps retrying.
-    NoExecutor = "no-executor", stops NONE, Waiver::None, WaitKind::Delay;
+    NoExecutor = "no-executor", stops NONE, waiver None, Delay, [];
     /// The task has a running process.
-    Running = "running", stops NONE, Waiver::None, WaitKind::Delay;
+    Running = "running", stops NONE, waiver None, Delay, [];
     /// The last apply hit a state lock that does not belong to a lost run, or that could not be released.
-    StateLocked = "state-locked", stops NONE, Waiver::None, WaitKind::Delay;
+    StateLocked = "state-locked", stops NONE, waiver None, Delay, [BeforeOverride, AsksForRun];
     /// An attempt failed and will be retried.
-    Retry = "retry", stops NONE, Waiver::None, WaitKind::Delay;
+    Retry = "retry", stops NONE, waiver None, Delay, [BeforeOverride, Retried];
     /// The task is buffering triggers.
-    BufferPeriod = "buffer-period", stops NONE, Waiver::None, WaitKind::Delay;
+    BufferPeriod = "buffer-period", stops NONE, waiver None, Delay, [];
     /// Other runs use all capacity.
-    Queued = "queued", stops NONE, Waiver::None, WaitKind::Delay;
+    Queued = "queued", stops NONE, waiver None, Delay, [];
     /// An operator rejected the plan.
-    Rejected = "rejected", stops NONE, Waiver::None, WaitKind::Delay;
+    Rejected = "rejected", stops NONE, waiver None, Delay, [AsksForRun, Decision];
     /// An operator canceled the last run.
-    Cancelled = "cancelled", stops NONE, Waiver::None, WaitKind::Delay;
+    Cancelled = "cancelled", stops NONE, waiver None, Delay, [BeforeOverride, AsksForRun, Decision];
     /// All attempts of the last run failed.
-    Failed = "failed", stops NONE, Waiver::None, WaitKind::Delay;
+    Failed = "failed", stops NONE, waiver None, Delay, [BeforeOverride, AsksForRun, Retried];
     /// A run on a paused machine outlived a later run, and may have undone it.
-    StaleRun = "stale-run", stops NONE, Waiver::None, WaitKind::Delay;
+    StaleRun = "stale-run", stops NONE, waiver None, Delay, [BeforeOverride, AsksForRun];
     /// Another task in the chain must add or remove an instance first. Runs still apply all other changes.
-    Order = "order", stops NONE, Waiver::None, WaitKind::OutOfSync;
+    Order = "order", stops NONE, waiver None, OutOfSync, [BeforeOverride, Partial];
     /// The task was created or enabled without a run.
-    NotRun = "not-run", stops NONE, Waiver::None, WaitKind::Intentional;
+    NotRun = "not-run", stops NONE, waiver None, Intentional, [AsksForRun];
 }
 
 struct Row {
@@ -118,6 +121,32 @@ struct Row {
     stops: &'static [RunKind],
     waiver: Waiver,
     wait: WaitKind,
+    tags: &'static [Tag],
+}
+
+/// A property of some kinds of obstacle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tag {
+    /// It concerns only a change to the task, so the current revision keeps running.
+    AboutEdit,
+    /// It is the task's activity even if no run is due.
+    AlwaysShown,
+    /// Its command, if it has one, requests a run: `task retry`, or `task run` for a guard.
+    AsksForRun,
+    /// Its step replaces the advice to override a guard, because an override does not resolve it.
+    BeforeOverride,
+    /// It results from, or waits for, an operator's decision, so it is not a fault.
+    Decision,
+    /// A caller stops waiting for its run if an operator must act. Other kinds are intended, or tend to clear.
+    EndsWait,
+    /// An operator must upgrade an agent or change its files, although it may have no command.
+    NeedsChange,
+    /// It keeps the task out of sync while its runs continue.
+    Partial,
+    /// The leader refuses the run that another obstacle asks for.
+    RefusesRuns,
+    /// Its time is that of the next retry.
+    Retried,
 }
 
 /// What allows a requested run to bypass an obstacle.
@@ -160,15 +189,9 @@ impl ObstacleKind {
         self.row().stops == ALL || self == Self::ClusterVersion
     }
 
-    /// Whether this obstacle concerns only a change to the task, so that the current revision keeps running.
-    pub fn is_about_edit(self) -> bool {
-        matches!(self, Self::RevisionRejected | Self::FilesWait)
-    }
-
-    /// Whether this obstacle's command, if it has one, requests a run: `task retry`, or `task run` for a guard.
-    pub fn asks_for_run(self) -> bool {
-        use ObstacleKind::{Cancelled, Failed, Guard, NotRun, Rejected, StaleRun, StateLocked};
-        matches!(self, Guard | StateLocked | Rejected | Cancelled | Failed | StaleRun | NotRun)
+    /// Whether the table gives this kind the tag.
+    pub fn has(self, tag: Tag) -> bool {
+        self.row().tags.contains(&tag)
     }
 
     /// Returns what allows a run to bypass this obstacle.

@@ -85,7 +85,7 @@ pub struct OutOfSync {
     /// The last warning sent about the task.
     pub warning: Option<Warning>,
     /// Why and since when the current revision is out of sync too, if `reason` is [about an
-    /// edit](ObstacleKind::is_about_edit).
+    /// edit](super::Tag::AboutEdit).
     pub current_revision: Option<(ObstacleKind, DateTime<Local>)>,
 }
 

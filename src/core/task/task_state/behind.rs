@@ -5,7 +5,7 @@ use chrono::{DateTime, Local, TimeDelta};
 use super::TaskState;
 use crate::task::obstacle::WaitKind;
 use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, Timestamp, Warning};
-use crate::task::{Obstacle, ObstacleKind, TaskOutput};
+use crate::task::{Obstacle, ObstacleKind, Tag, TaskOutput};
 
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
 pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
@@ -40,7 +40,8 @@ fn mark_out_of_sync(
 ) -> Option<TaskOutput> {
     let warn_after =
         TimeDelta::from_std(task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND)).ok();
-    let current_revision = reason.kind.is_about_edit().then(|| current_revision_status(task_state, since)).flatten();
+    let current_revision =
+        reason.kind.has(Tag::AboutEdit).then(|| current_revision_status(task_state, since)).flatten();
     let sync = task_state.history.sync_mut();
     sync.warn_timer_start = if reason.is_intentional() {
         None
@@ -67,7 +68,7 @@ fn mark_out_of_sync(
 
 /// Returns why and since when a task would be out of sync without its rejected or pending edit.
 fn current_revision_status(task_state: &TaskState, since: Timestamp) -> Option<(ObstacleKind, DateTime<Local>)> {
-    let kind = task_state.out_of_sync_reason(|kind| !kind.is_about_edit())?.kind;
+    let kind = task_state.out_of_sync_reason(|kind| !kind.has(Tag::AboutEdit))?.kind;
     // An obstacle that puts the task out of sync by itself shares its stored start time with the edit.
     let differs_since = task_state.history.saved().sync.differs_since;
     Some((kind, differs_since.filter(|_| kind.wait_kind() != WaitKind::OutOfSync).unwrap_or(since).time()))

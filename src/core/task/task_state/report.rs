@@ -11,7 +11,7 @@ use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
-use crate::task::{Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, retry_command};
+use crate::task::{Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, Tag, retry_command};
 
 const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel one with `quorate task cancel`, or raise \
                       `max_parallel`";
@@ -122,10 +122,8 @@ impl TaskState {
             return Activity::Running(run.started_at);
         }
         let has_work = self.pending.is_some() && !self.is_repeat_due() || self.regular_run().is_some();
-        // These obstacles are shown even if no run is due.
-        let is_always_shown = |kind| match kind {
-            ObstacleKind::Unreadable | ObstacleKind::Held | ObstacleKind::Parked => true,
-            kind => kind == ObstacleKind::ClusterVersion && self.definition.enabled,
+        let is_always_shown = |kind: ObstacleKind| {
+            kind.has(Tag::AlwaysShown) || kind == ObstacleKind::ClusterVersion && self.definition.enabled
         };
         let blocker = self
             .blocking_obstacles(RunKind::Apply)

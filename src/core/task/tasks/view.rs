@@ -22,8 +22,8 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, ReplacedByReload, Run, TaskDefinition, TaskLifecycle, TaskState};
 use crate::task::task_states::TaskStates;
 use crate::task::{
-    AcceptedLoss, ExecutorView, Inputs, Next, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger,
-    guards,
+    AcceptedLoss, ExecutorView, Inputs, Next, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, Tag, TaskName,
+    Trigger, guards,
 };
 
 /// Read-only access to all tasks.
@@ -236,7 +236,7 @@ impl<'a> TasksView<'a> {
     pub(crate) fn needs_run_request(self, task: &str) -> bool {
         self.task_states
             .get(task)
-            .is_some_and(|task_state| task_state.needs_command(|obstacle| obstacle.kind.asks_for_run()))
+            .is_some_and(|task_state| task_state.needs_command(|obstacle| obstacle.kind.has(Tag::AsksForRun)))
     }
 
     /// Whether an obstacle of this task waits for a deployment or a rollback. Most kinds that do can also have another command.
