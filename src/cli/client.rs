@@ -388,7 +388,7 @@ impl Client {
             Failure { error: ErrorBody { message, code: None }, request_id: None, change: None }
         });
         let code = error.code_or_inferred(status.as_u16());
-        let message = clean_lines(error.message.trim());
+        let message = clean_lines(&super::client_error::label_override(error.message.trim()));
         ClientError::Api {
             status,
             code,

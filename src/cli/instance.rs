@@ -25,8 +25,6 @@ use super::view::View;
 const INDENT: usize = 8;
 /// Part of the error for an ambiguous ID, which only a leader that ignores `explain` returns.
 const AMBIGUOUS: &str = "' is ambiguous: ";
-/// Part of the sentence that describes the effect of an override.
-const OVERRIDE: &str = "` overrides the ";
 const OLDER_LEADER: &str = "==> Warning: the leader is too old to explain an instance. It did not query the sources or \
                             search the runs. Upgrade it to see the reasons.";
 
@@ -178,13 +176,11 @@ fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
     for mut advice in all_advice {
         let cause = advice.cause.as_ref().map(ToString::to_string).unwrap_or_default();
         let until = advice.at.as_ref().map(|at| format!(" (until {})", time::display(at, now))).unwrap_or_default();
-        // `task run` overrides a guard or a window for all instances, so it is no advice about one of them.
-        if advice.command.take_if(|command| command.starts_with("quorate task run ")).is_some() {
-            advice.text =
-                advice.text.split(". ").filter(|sentence| !sentence.contains(OVERRIDE)).collect::<Vec<_>>().join(". ");
-        }
+        // An override affects all instances, so it is no advice about one of them.
+        advice.command.take_if(|command| command.starts_with("quorate task run "));
         details.push(format!("{cause}: {}{until}", advice.text));
-        commands.extend(sync::command_line(&advice).filter(|line| !commands.contains(line)));
+        let lines = sync::command_lines(&advice).into_iter().filter(|line| !commands.contains(line));
+        commands.extend(lines.collect::<Vec<_>>());
     }
     details.extend(task.error_summary.as_ref().map(|error| format!("error: {error}")));
     details.extend(commands);

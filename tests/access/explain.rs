@@ -168,7 +168,7 @@ fn each_cause_of_a_missing_instance_is_named() {
     // Both instances with Consul's default ID are shown.
     setup.deregister("api", 2);
     let guarded = setup.wait_shown("api", "guarded yes guard:");
-    assert_has(&guarded, &["on h1", "on h2", "no longer registered", "min_instances"], &["task run"]);
+    assert_has(&guarded, &["on h1", "on h2", "no longer registered", "min_instances"], &["quorate task run"]);
 
     fs::write(setup.dir.path().join("down"), "").unwrap();
     register(consul, "web", "web-9", 9, &json!({}));

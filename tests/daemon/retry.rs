@@ -82,6 +82,17 @@ fn the_advised_retry_is_refused_while_a_guard_blocks_and_then_runs_a_parked_task
         let shown = balancer.run(0, command);
         assert!(!shown.contains("task retry"), "{shown}");
     }
+    for (exit_code, command) in [(0, "status"), (0, "task list"), (0, "task show lb"), (11, "task wait -timeout 2s")] {
+        let shown = balancer.run(exit_code, command);
+        let commands: Vec<&str> =
+            shown.lines().map(str::trim).filter(|line| line.contains(": quorate task ")).collect();
+        let expected = [
+            "To preview the removals of lb: quorate task inspect lb",
+            "Only if they are intended, override the guard of lb: quorate task run lb",
+        ];
+        assert_eq!(commands, expected, "{shown}");
+    }
+    balancer.site[0].wait_log("To override the guard, run: quorate task run lb");
     assert_eq!(balancer.device(), ["w1", "w2"]);
 
     balancer.list(&["w1", "w3"]);

@@ -85,7 +85,11 @@ fn running_a_guarded_task_asks_whether_to_override_the_guard() {
     open_gate(&site);
     let browser = Browser::start();
     browser.go(&page(&site, 0, "tasks/lb"));
-    browser.wait_for("min_instances is 1");
+    let labeled = [
+        "To preview the removals: quorate task inspect lb",
+        "Only if they are intended, override the guard: quorate task run lb",
+    ];
+    browser.wait_for_texts(".problems .labeled", &labeled);
     browser.press("Run now");
     browser.wait_for("Override the guard of lb?");
     browser.press("Override guard");

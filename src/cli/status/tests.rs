@@ -305,7 +305,7 @@ fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
     let top = "Tasks    0 of 2 in sync, 2 behind (1 guard, 1 retry)\n\n\
                Behind   lb has been behind since 04:00:00, for 3m13s (guard):\n";
-    assert!(text.starts_with(top) && text.contains(&format!("To continue, run: {command}\n")), "{text}");
+    assert!(text.starts_with(top) && text.contains(&format!(": {command}\n")), "{text}");
     assert_eq!(text.matches('§').count(), 2000);
     assert!(text.contains("(retry): it follows\n    Resumes at 04:03:20 (in 7s)\n"), "{text}");
 }
@@ -346,7 +346,7 @@ fn two_hundred_different_problems_stay_on_one_screen() {
     let (cluster, now) = sample();
     let tasks = (0..200).map(|it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), "c"))).collect();
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
-    assert!(text.lines().count() <= 30 && text.contains("196 more not shown"), "{text}");
+    assert!(text.lines().count() <= 30 && text.contains("197 more not shown"), "{text}");
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn grouped_tasks_show_their_own_resume_time() {
     }
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
     assert!(text.contains("Also affects t2, t3 (resumes at 04:09:00)\n"), "{text}");
-    assert!(text.contains("To continue, run: quorate task run t0\n"), "{text}");
+    assert!(text.contains("override the guard of t0: quorate task run t0\n"), "{text}");
 }
 
 #[test]

@@ -39,8 +39,8 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, now: DateTime<FixedO
             let error = link.summary.as_ref().and_then(|summary| summary.error.as_ref());
             let error = error.map(|error| format!(": {error}")).unwrap_or_default();
             let advice = reason.advice(link.next.as_ref());
-            let command = advice.command.map(|command| format!("; to continue, run `{command}`")).unwrap_or_default();
-            table.note(style, &format!("{}{error}{command}", advice.text), usize::MAX);
+            table.note(style, &format!("{}{error}", advice.text), usize::MAX);
+            table.lines(style, sync::command_lines(&advice));
         }
     }
     if !view.is_terminal {

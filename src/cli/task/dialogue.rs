@@ -247,7 +247,7 @@ impl ChangeWorkflow<'_> {
         let reason = if *outcome == ChangeOutcome::Failed && reason.contains('\n') {
             format!("{reason}\nCause: {}", error_summary::summarize(reason))
         } else {
-            reason.to_owned()
+            crate::cli::client_error::label_override(reason)
         };
         let revision = match &json["to"] {
             Value::Null => "the new revision".to_owned(),

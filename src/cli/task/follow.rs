@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::logs;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
-use crate::cli::color::clean;
+use crate::cli::color::{clean, clean_lines};
 use crate::cli::interrupt::InterruptWarning;
 use crate::cli::output::{Failure, print_stderr};
 use crate::cli::status::sync;
@@ -116,14 +116,12 @@ pub(super) fn follow(
             }
             (None, Some(ActivityState::Waiting)) => {
                 let reason = task.next.as_ref().and_then(describe).or(task.activity.why).unwrap_or_default();
+                let reason = clean_lines(&reason);
                 if task.next.as_ref().is_some_and(NextBody::ends_wait) {
-                    return Err(to_failure(format!(
-                        "it needs an operator. The request stays pending\n{}",
-                        clean(&reason)
-                    )));
+                    return Err(to_failure(format!("it needs an operator. The request stays pending\n{reason}")));
                 }
                 if last_wait_reason.as_ref() != Some(&reason) {
-                    print_stderr(&format!("==> Task '{}' is pending: {}", clean(name), clean(&reason)));
+                    print_stderr(&format!("==> Task '{}' is pending: {}", clean(name), reason.replace('\n', "\n    ")));
                     last_wait_reason = Some(reason);
                 }
             }
@@ -133,10 +131,9 @@ pub(super) fn follow(
     }
 }
 
-/// Formats why a task waits on one line.
+/// Formats why a task waits, and the commands that end the wait.
 fn describe(next: &NextBody) -> Option<String> {
-    let command = sync::command_line(next).map(|line| format!(". {line}")).unwrap_or_default();
-    Some(format!("{}: {}{command}", next.cause.as_ref()?, next.text))
+    Some(format!("{}: {}", next.cause.as_ref()?, sync::with_commands(next)))
 }
 
 /// Fails if a task's latest revision is still rejected after the given run. In that case the previous revision serves

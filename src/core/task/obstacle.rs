@@ -194,6 +194,15 @@ impl ObstacleKind {
         self.row().tags.contains(&tag)
     }
 
+    /// Returns the words that introduce this obstacle's command. `task run` overrides a guard whatever it is run for.
+    pub fn command_purpose(self) -> &'static str {
+        match self {
+            Self::Guard => "To override the guard",
+            Self::Window => "To override the window and any guard",
+            _ => "To continue",
+        }
+    }
+
     /// Returns what allows a run to bypass this obstacle.
     pub fn waiver(self) -> Waiver {
         self.row().waiver
@@ -294,6 +303,6 @@ impl fmt::Display for Obstacle {
             write!(f, "{}: ", self.kind.name())?;
         }
         f.write_str(&self.text)?;
-        self.command().map_or(Ok(()), |command| write!(f, ". To continue, run: {command}"))
+        self.command().map_or(Ok(()), |command| write!(f, ". {}, run: {command}", self.kind.command_purpose()))
     }
 }

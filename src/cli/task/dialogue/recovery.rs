@@ -19,6 +19,7 @@ use super::{Change, ChangeWorkflow, Report};
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::output::print_stderr;
+use crate::cli::status::sync;
 use crate::cli::task::follow::{OUTAGE_MAX, fetch_runs, is_finished, is_regular};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -143,11 +144,9 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
         return Progress::Stalled(waiting("the task will run at its next scheduled time"));
     }
     match (state, task.obstacles.iter().find(|it| is_long_lived(it))) {
-        (
-            Some(ActivityState::Idle | ActivityState::Waiting),
-            Some(ObstacleBody { text, command: Some(command), .. }),
-        ) => blocked(&format!("{text}. To continue, run: {command}")),
-        (Some(ActivityState::Idle | ActivityState::Waiting), Some(obstacle)) => blocked(&obstacle.text),
+        (Some(ActivityState::Idle | ActivityState::Waiting), Some(obstacle)) => {
+            blocked(&sync::with_commands(&task.advice_for(obstacle)))
+        }
         (Some(ActivityState::Idle), None) => blocked(&format!("no run has applied it: quorate task show {name}")),
         _ => Progress::Pending,
     }
