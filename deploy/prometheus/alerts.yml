@@ -252,7 +252,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: task {{ $labels.task }} has a warning; see `quorate task show {{ $labels.task }}`, then clear it with `quorate state dismiss {{ $labels.task }}`"
+          summary: "{{ $labels.job }}: task {{ $labels.task }} has a warning; see `quorate task show {{ $labels.task }}`"
           runbook: docs/operations.md#quoratetaskmarked
       - alert: QuoratePlanWaits
         expr: time() - quorate_task_waiting_plan_timestamp_seconds > 86400

@@ -601,7 +601,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate-edge, instance: a1, task: web}
             exp_annotations:
-              summary: "quorate-edge: task web has a warning; see `quorate task show web`, then clear it with `quorate state dismiss web`"
+              summary: "quorate-edge: task web has a warning; see `quorate task show web`"
               runbook: docs/operations.md#quoratetaskmarked
   # a guard stops one task, and an operator disabled another
   - interval: 30s

@@ -18,13 +18,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
-use quorate_cluster::collections::Sort as _;
+use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_core::hold::dismiss_command;
 use quorate_core::state::StateSummary;
 
 pub use self::states::orphaned_states as states_without_task;
 pub use self::zones::needs_definitions;
 use super::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
 
+/// What replaces the command of a held task's warning.
+pub const RESOLVE_HOLD_FIRST: &str =
+    "Do not dismiss this warning while the task is held: that would also drop the hold";
 /// The maximum number of names in a message.
 const LISTED_NAMES_MAX: usize = 8;
 
@@ -54,6 +58,7 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
             problems.extend(states::search_problems(tasks));
             problems.extend(states::removed_task_problems(tasks));
             problems.extend(tasks.tasks.iter().flat_map(tasks::problems));
+            withhold_dismissals(&mut problems, tasks);
         }
         Err(reason) => {
             // The `no-leader` problem already reports that reason.
@@ -77,6 +82,18 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
         }
     }
     sort_and_group(problems)
+}
+
+/// Removes `state dismiss` from the warnings of held tasks. It would also drop the hold, and with it an unsaved state.
+pub fn withhold_dismissals(problems: &mut [ProblemBody], tasks: &ClusterTasksBody) {
+    let dismissals =
+        tasks.tasks.iter().filter(|task| task.is_held()).map(|task| dismiss_command(&task.name)).collect_set();
+    let warnings = [AttentionKind::Marked, AttentionKind::UnimportedState, AttentionKind::StateSearchDenied];
+    for problem in problems.iter_mut().filter(|problem| problem.kind.is_any(&warnings)) {
+        if problem.command.take_if(|command| dismissals.contains(command)).is_some() {
+            problem.text = format!("{}. {RESOLVE_HOLD_FIRST}", problem.text);
+        }
+    }
 }
 
 /// Returns the problems that an agent can detect without querying the leader.

@@ -89,4 +89,9 @@ impl ClusterTaskBody {
     pub fn advice_for(&self, obstacle: &ObstacleBody) -> NextBody {
         obstacle.advice(self.next.as_ref())
     }
+
+    /// Whether the task has a hold, and not only warnings.
+    pub fn is_held(&self) -> bool {
+        self.holds.iter().any(|hold| hold.held)
+    }
 }

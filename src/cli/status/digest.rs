@@ -246,7 +246,7 @@ fn failed_run_error(task: &ClusterTaskBody) -> Option<&str> {
 fn status_from_older_agent(task: &ClusterTaskBody) -> OpenEnum<SummaryStatus> {
     let status = match &task.sync {
         _ if !task.enabled => SummaryStatus::Disabled,
-        _ if task.holds.iter().any(|hold| hold.held) => SummaryStatus::Blocked,
+        _ if task.is_held() => SummaryStatus::Blocked,
         _ if task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()) => SummaryStatus::NeedsApproval,
         _ if task.failed_run().is_some() => SummaryStatus::Failing,
         Some(sync) if sync.needs_person => SummaryStatus::Blocked,

@@ -1,5 +1,6 @@
 //! Renders task holds and warnings, each with the command that clears it.
 
+use quorate_api::attention::RESOLVE_HOLD_FIRST;
 use quorate_api::bodies::ClusterTaskBody;
 
 use super::super::color::{Style, clean};
@@ -15,8 +16,12 @@ pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], view: View) -> String {
         for hold in task.holds.iter().filter(|hold| !sync_reason.contains(&hold.text)) {
             let (label, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
             screen.text.push('\n');
-            screen.line(label, style, &format!("task {}: {}. Then run:", task.name, hold.text));
-            screen.lines("", Style::Plain, &[clean(&hold.command)]);
+            if task.is_held() && !hold.held {
+                screen.line(label, style, &format!("task {}: {}. {RESOLVE_HOLD_FIRST}", task.name, hold.text));
+            } else {
+                screen.line(label, style, &format!("task {}: {}. Then run:", task.name, hold.text));
+                screen.lines("", Style::Plain, &[clean(&hold.command)]);
+            }
         }
     }
     screen.text

@@ -144,7 +144,7 @@ pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now:
 /// Returns the reason for waiting if it is too long for a cell.
 fn long_wait_reason(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
     let reason =
-        (task.activity.state == ActivityState::Waiting && !is_held(task)).then(|| wait_reason(&task.activity, now));
+        (task.activity.state == ActivityState::Waiting && !task.is_held()).then(|| wait_reason(&task.activity, now));
     reason.filter(|text| text.chars().count() > WAIT_REASON_CHARS_MAX)
 }
 
@@ -167,10 +167,6 @@ fn status_style(status: &OpenEnum<Status>) -> Style {
         Some(Status::Errored | Status::Critical) => Style::Bad,
         _ => Style::Dim,
     }
-}
-
-fn is_held(task: &ClusterTaskBody) -> bool {
-    task.holds.iter().any(|hold| hold.held)
 }
 
 /// Formats the time at which a run finished.
@@ -223,7 +219,7 @@ fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
         }
         Some(ActivityState::Buffering) => plain(format!("buffering, runs in {}", time_until(&activity.until))),
         Some(ActivityState::Retrying) => cell(Style::Warn, format!("tries again in {}", time_until(&activity.until))),
-        _ if is_held(task) => cell(Style::Bad, "held"),
+        _ if task.is_held() => cell(Style::Bad, "held"),
         Some(ActivityState::Waiting) if long_wait_reason(task, now).is_some() => cell(Style::Warn, "waits"),
         Some(ActivityState::Waiting) => cell(Style::Warn, wait_reason(activity, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),

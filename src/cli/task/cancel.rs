@@ -97,7 +97,7 @@ fn describe_outcome(task: &ClusterTaskBody, run_id: &str) -> Option<String> {
     let has_ended =
         !task.activity.state.is_any(&[ActivityState::Running, ActivityState::Retrying, ActivityState::Waiting]);
     // A held task waits for its release, not for this run.
-    let is_held = task.activity.state == ActivityState::Waiting && task.holds.iter().any(|hold| hold.held);
+    let is_held = task.activity.state == ActivityState::Waiting && task.is_held();
     (has_ended || is_held).then(|| "The run finished.".to_owned())
 }
 

@@ -263,3 +263,34 @@ fn a_long_apply_is_not_pushed_over_an_edit_of_its_intermediate_state() {
         net.0.end();
     }
 }
+
+#[test]
+fn an_old_warning_offers_no_dismissal_while_the_state_is_pushed() {
+    let (backend, block) = serve_backend();
+    let mut net = Fixture::new(agents(1), MODULE, &format!("driver \"terraform\" {{\n {block}\n}}"), "");
+    net.start_apply();
+    net.kill_terraform();
+    net.wait_task(0, "the apply is lost", |task| {
+        task["holds"][0]["reason"] == "lost-apply" && task["activity"]["state"] != "running"
+    });
+    let screens = || {
+        let output = |command: &str| net.0.command(0, &command.split(' ').collect::<Vec<_>>());
+        let shown =
+            ["status", "task list", "task show net"].map(output).map(|output| stdout(&output) + &stderr(&output));
+        shown.into_iter().chain([net.0[0].get("/v1/attention").unwrap().body])
+    };
+    backend.lock().unwrap().is_denied = true;
+    net.open_gate();
+    net.run(0, "task retry net");
+    let task = net.wait_task(0, "the leader pushes the state", |task| task["next"]["action"] == "push-state");
+    assert_eq!(task["holds"][0]["command"], "quorate state dismiss net");
+    for shown in screens() {
+        // The hold's own command pushes the file first.
+        let shown = shown.replace("&& quorate state dismiss", "");
+        assert!(shown.contains("killed") && !shown.contains("state dismiss"), "{shown}");
+    }
+    backend.lock().unwrap().is_denied = false;
+    net.wait_in_sync(0);
+    screens().for_each(|shown| assert!(shown.contains("quorate state dismiss net"), "{shown}"));
+    net.0.end();
+}
