@@ -200,6 +200,19 @@ impl Hold {
         ))
     }
 
+    /// Like [`Self::describe_push`], while the agent that has the file does not respond. It may only be rebooting.
+    pub fn describe_absent_agent(&self, task: &str) -> Option<String> {
+        let description = self.text.strip_suffix(PUSH_ADVICE)?;
+        let agent = self.agent.as_ref()?;
+        Some(format!(
+            "{description}Bring {agent} back: it does not respond, and the leader keeps trying to fetch and push its file. \
+             Only if {agent} never returns, find the resources that run {} created, and {ORPHAN_ADVICE}. Then give up the \
+             file with `{}`",
+            self.run?,
+            dismiss_command(task)
+        ))
+    }
+
     /// Returns [`Self::unsaved_in_backend`] with the advice for a lock that `command` releases. It is shown, but not stored.
     pub fn with_lock(&self, lock: &str, command: &str) -> Option<Self> {
         let advice = format!("{PUSH_LOCKED}: {lock}. The leader then pushes the file, and releases the task");

@@ -36,6 +36,8 @@ pub(crate) struct PushProgress {
     pub(crate) next_attempt: Option<DateTime<Local>>,
     /// The hold [with the lock](Hold::with_lock) on which the latest attempt failed.
     pub(crate) locked: Option<Hold>,
+    /// The agents that have one of the files, and do not respond.
+    pub(crate) absent_agents: BTreeSet<String>,
 }
 
 /// A set of affected tasks, or all tasks.

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
 
 use super::gate::Gate;
-use super::holds::Holds;
+use super::holds::{Holds, PushProgress};
 use super::task_state::TaskState;
 use super::{Obstacle, ObstacleKind, RunKind, Tag, retry_command};
 
@@ -214,7 +214,11 @@ fn cause(task: &TaskState) -> Option<Obstacle> {
 /// Returns the step of a held task. `wait` is the one that follows from its obstacle.
 fn hold_step(task: &TaskState, holds: &Holds, wait: Next) -> Next {
     let Some(hold) = holds.blocking_hold(task.name()) else { return wait };
-    let Some((push, description)) = holds.push(task.name()).zip(hold.describe_push()) else {
+    let describe = |push: &PushProgress| match &hold.agent {
+        Some(agent) if push.absent_agents.contains(agent) => hold.describe_absent_agent(task.name()),
+        _ => hold.describe_push(),
+    };
+    let Some((push, description)) = holds.push(task.name()).and_then(|push| Some((push, describe(push)?))) else {
         return Next { command: hold.advised_command().map(str::to_owned), ..wait };
     };
     match &push.locked {

@@ -294,3 +294,21 @@ fn an_old_warning_offers_no_dismissal_while_the_state_is_pushed() {
     screens().for_each(|shown| assert!(shown.contains("quorate state dismiss net"), "{shown}"));
     net.0.end();
 }
+
+#[test]
+fn the_next_step_names_the_agent_of_the_file_until_it_returns() {
+    let (mut net, backend) = denied_apply(3);
+    net.open_gate();
+    wait_held(&net, 1, "errored.tfstate on a1");
+    // The hold is stored once the leader acts on it.
+    net.0[0].wait_log("failed to push an unsaved state");
+    net.0[0].kill();
+    backend.lock().unwrap().is_denied = false;
+    let is_advised = |task: &Value| task["next"]["text"].as_str().is_some_and(|text| text.contains("Bring a1 back"));
+    let next = net.wait_task(1, "the next leader names the agent", is_advised)["next"].take();
+    assert_eq!((&next["actor"], &next["command"]), (&json!("agent"), &Value::Null));
+    let status = net.run(1, "status").split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(status.contains("Only if a1 never returns") && status.contains("`quorate state dismiss net`"), "{status}");
+    net.0.start(0);
+    net.assert_nothing_lost(1);
+}

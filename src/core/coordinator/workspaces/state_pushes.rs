@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use tracing::{info, warn};
 
@@ -15,7 +16,7 @@ use crate::coordinator::{OneOffResult, TaskEventKind, workspaces};
 use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange};
 use crate::task::manual::{ManualResult, ManualRun};
-use crate::task::{Outcome, PushProgress, RunId, TaskName};
+use crate::task::{Outcome, RunId, TaskName};
 use crate::workspace::unsaved::PushResult;
 
 /// The delay after a failed attempt grows by this much each time, up to [`RETRY_DELAY`].
@@ -54,6 +55,11 @@ pub(crate) fn advance(cx: &mut Context<'_>) {
             }
             _ => {}
         }
+        let is_absent = |agent: &String| {
+            !cx.state.view.members.iter().any(|member| member.id.as_str() == agent && member.is_live())
+        };
+        schedule.progress.absent_agents =
+            holds.into_iter().filter_map(|hold| hold.agent).filter(is_absent).collect_set();
         cx.state.tasks.obstacles().set_push(&task, Some(&schedule.progress));
         cx.state.term.pushes.insert(task, schedule);
     }
@@ -101,7 +107,8 @@ pub(crate) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
         state.events.enqueue(&task, TaskEventKind::Held(hold.clone()));
     }
     schedule.due_at = due_at.mono;
-    schedule.progress = PushProgress { next_attempt: Some(due_at.wall), locked };
+    schedule.progress.next_attempt = Some(due_at.wall);
+    schedule.progress.locked = locked;
 }
 
 /// Logs a failed attempt, and returns the delay until the next one.

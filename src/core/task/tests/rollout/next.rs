@@ -164,7 +164,7 @@ fn a_guard_needs_attention_once_the_run_before_it_has_stalled() {
 fn an_unsaved_state_needs_an_operator_only_for_a_lock_or_once_the_leader_gives_up() {
     let mut world = applied(vec![guarded()]);
     let task = "lb".into();
-    let mut progress = PushProgress { next_attempt: Some(world.in_seconds(5.0)), locked: None };
+    let mut progress = PushProgress { next_attempt: Some(world.in_seconds(5.0)), ..PushProgress::default() };
     world.tasks.obstacles().set_holds("lb", &[unsaved("lb")], world.now);
     world.tasks.obstacles().set_push(&task, Some(&progress));
     world.expect_next("lb", (NextAction::PushState, Actor::Agent, ObstacleKind::Held), None);
