@@ -509,7 +509,7 @@ impl Coordinator {
     pub fn retry_candidates(&mut self, time: Time) {
         self.state.time = time;
         if self.leadership.accepts_changes(&self.state) {
-            self.state.registry.retry_due(&definitions::leader_info(&self.state));
+            definitions::retries::advance(&mut self.state);
         }
     }
 
@@ -631,7 +631,7 @@ impl Coordinator {
                 TaskOutput::Preempt(run) => {
                     self.runs.cancel(run, task::preemption::REASON, None, state);
                 }
-                TaskOutput::SecretsReadable(task) => state.registry.retry(&task, &definitions::leader_info(state)),
+                TaskOutput::SecretsReadable(task) => definitions::retries::retry_or_defer(&task, state),
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
                 TaskOutput::RequestCompleted { ticket, task, error } => {
                     callers::complete_run_request(ticket, &task, error, state);

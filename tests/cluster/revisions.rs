@@ -300,6 +300,70 @@ fn a_revision_stays_rejected_after_an_inspection_or_a_paused_reload() {
 }
 
 #[test]
+fn no_retry_of_a_rejected_revision_stops_a_task_that_keeps_instances() {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let dir = site.path().to_owned();
+    site.shape.more = format!(
+        r#"buffer_period {{ enabled = false }}
+        inventory "site" {{ command = ["cat", "{0}/list"]  every = "1s" }}
+        task {{
+          name = "net"  module = "{0}/module"  min_instances = 2  guard_mode = "keep"
+          condition "services" {{ inventory = "site"  names = ["web"] }}
+        }}"#,
+        dir.display()
+    );
+    let list = |ids: &[&str]| {
+        let instances: Value = ids.iter().map(|id| json!({"id": id, "name": "web", "address": id})).collect();
+        put(&dir.join("next"), &instances.to_string());
+        fs::rename(dir.join("next"), dir.join("list")).unwrap();
+    };
+    let member = resource(&site, "it", "${each.key}").replacen('\n', "\n for_each = var.services\n", 1);
+    let module = format!("variable \"services\" {{}}\n{member}");
+    put(&dir.join("module/main.tf"), &module);
+    list(&["w1", "w2"]);
+    site.bootstrap();
+    let wait_added = |id: &str| {
+        list(&[id]);
+        eventually(&format!("{id} is added"), || made(&site).iter().any(|key| key == id));
+    };
+    let succeeds = |words: &[&str]| assert!(site.command(2, words).status.success(), "{words:?}");
+    let failures = || {
+        let runs = site[2].get("/v1/runs").filter(|answer| answer.status == 200).map(|answer| answer.body);
+        runs.map(|runs| runs.matches(r#""outcome":"failure""#).count())
+    };
+    let wait_rejected = |count: usize| {
+        eventually("the edit is rejected", || {
+            failures() >= Some(count) && task(&site, 2)["activity"]["state"] == "idle"
+        });
+    };
+    succeeds(&["task", "wait"]);
+    put(&dir.join("module/main.tf"), &format!("{module}output \"typo\" {{ value = var.unknown }}"));
+    assert!(site.command(0, &["reload"]).status.success());
+    wait_rejected(1);
+
+    // This retry is already pending when the guard trips.
+    succeeds(&["pause"]);
+    assert!(site.command(0, &["reload"]).status.success());
+    list(&["w3"]);
+    eventually("the task keeps its instances", || task(&site, 2).to_string().contains("The task keeps the missing"));
+    succeeds(&["resume"]);
+    wait_added("w3");
+    let before = failures();
+    assert!(site.command(0, &["reload"]).status.success());
+    wait_added("w4");
+    succeeds(&["task", "retry", "net"]);
+    wait_added("w5");
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    wait_added("w6");
+    assert_eq!(failures(), before);
+
+    list(&["w1", "w2"]);
+    wait_rejected(before.unwrap() + 1);
+    site.end();
+}
+
+#[test]
 fn a_rejected_revision_does_not_hide_a_failure_from_the_metrics() {
     let device = tempfile::NamedTempFile::new().unwrap();
     let resource = format!(

@@ -11,6 +11,7 @@ mod failover;
 mod first_init;
 mod migration;
 mod obstacles;
+pub(super) mod retries;
 pub(super) mod revisions;
 pub(super) mod rollout;
 
@@ -182,7 +183,7 @@ pub(super) fn reload(
     let mut adoption = state.adoption.clone();
     let mut reconciler = Reconciler::new(&mut registry, &mut adoption, &leader);
     reconciler.load_providers(machine);
-    reconciler.reload(specs, module_scans);
+    reconciler.reload(specs, module_scans, |task| state.tasks.view().may_keep_instances(task));
     let specs = registry.tasks();
     if let Some(conflict) = registry.local_config().machine().provider_conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));

@@ -222,7 +222,8 @@ fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<RequestProgress, Cha
 fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
     let has_approved_plan = cx.state.term.plan(task).is_some_and(|plan| plan.is_approved());
     if rejected_revision(task, cx.state).is_some() && !has_approved_plan {
-        cx.state.registry.retry(task, &definitions::leader_info(cx.state));
+        // After a request that overrides the guard, the task keeps no instances.
+        definitions::retries::retry_or_defer(task, cx.state);
         definitions::apply_registry_changes(Some(task), cx.runs, cx.recovery, cx.state);
     }
 }

@@ -48,13 +48,38 @@ impl TaskRegistry {
         }
     }
 
-    /// Retries each rejected revision that is due.
-    pub fn retry_due(&mut self, leader: &LeaderInfo) {
+    /// Like [`Self::retry`], but while the task keeps instances, a retry that [may wait](super::Task::retry_may_wait) only becomes due.
+    /// A pending retry would end `guard_mode = "keep"`, and the guard would block the run that could reject it again.
+    pub fn retry_or_defer(&mut self, name: &TaskName, leader: &LeaderInfo, keeps_instances: bool) {
+        let task = self.entry(name);
+        let now = leader.origin.at;
+        match task.latest().and_then(|latest| Some((latest, latest.last_rejection()?))) {
+            Some((latest, rejection)) if keeps_instances && task.retry_may_wait() => {
+                let retry_at = Some(rejection.retry_at.map_or(now, |at| at.min(now)));
+                let rejection = Some(Rejection { retry_at, ..rejection.clone() });
+                let deferred = TaskRevision { rejection, retried_rejection: None, ..TaskRevision::clone(latest) };
+                self.edit(name, now, |task| task.replace(deferred));
+            }
+            _ => self.retry(name, leader),
+        }
+    }
+
+    /// Retries each rejected revision that is due, unless that retry [is deferred](Self::retry_or_defer).
+    pub fn retry_due(&mut self, leader: &LeaderInfo, keeps_instances: impl Fn(&str) -> bool) {
         for (name, task) in &self.tasks.clone() {
             let retry_at = task.latest().and_then(|latest| latest.rejection.as_ref()?.retry_at);
             if retry_at.is_some_and(|at| at <= leader.origin.at) {
-                self.retry(name, leader);
+                self.retry_or_defer(name, leader, keeps_instances(name));
             }
         }
+    }
+
+    /// Returns the tasks whose next run retries a rejected revision.
+    pub fn pending_retries(&self) -> impl Iterator<Item = &TaskName> {
+        let is_pending = |latest: &TaskRevision| latest.rejection.is_none() && latest.retried_rejection.is_some();
+        self.tasks
+            .iter()
+            .filter(move |(_, task)| task.latest().is_some_and(|latest| is_pending(latest)))
+            .map(|(name, _)| name)
     }
 }

@@ -103,7 +103,8 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Applies the leader's reloaded configuration and modules, and retries the revisions that failed validation.
-    pub fn reload(&mut self, specs: Vec<TaskSpec>, module_scans: ModuleScans) {
+    /// `keeps_instances` tells for which tasks that retry [is deferred](TaskRegistry::retry_or_defer).
+    pub fn reload(&mut self, specs: Vec<TaskSpec>, module_scans: ModuleScans, keeps_instances: impl Fn(&str) -> bool) {
         let old_registry = self.registry.clone();
         self.registry.set_local_specs(specs);
         self.registry.cache_module_scans(module_scans);
@@ -112,7 +113,7 @@ impl<'a> Reconciler<'a> {
             if let Some(previous) = old_registry.local_config.spec(&name) {
                 self.drop_replaced_secrets(previous);
             }
-            self.registry.retry(&name, self.leader);
+            self.registry.retry_or_defer(&name, self.leader, keeps_instances(&name));
             if old_registry.local_config.spec(&name) != self.registry.local_config.spec(&name)
                 || old_registry.needs_reload(&name)
                 || self.registry.needs_reload(&name)

@@ -6,6 +6,9 @@ use super::RevisionOutcome;
 use super::local_settings::plain_variables;
 use super::record::{TaskId, TaskOrigin, TaskRecord};
 use super::task_revision::TaskRevision;
+use quorate_cluster::collections::Collect as _;
+
+use crate::definition::{Query, TaskSpec};
 use crate::revision::{Digest, RevisionCause};
 
 /// The number of revisions retained per task.
@@ -65,6 +68,23 @@ impl Task {
         let desired = self.desired().map(|revision| revision.effect_digest());
         let matching = self.revisions.iter().filter(|revision| Some(revision.effect_digest()) == desired);
         matching.map(|revision| revision.number).collect()
+    }
+
+    /// Whether a retry of the latest revision may wait for a guard that keeps instances. An edit of the guard or of the watched
+    /// instances may not, because it may be what clears the guard.
+    pub(crate) fn retry_may_wait(&self) -> bool {
+        let Some((latest, current)) = self.latest().zip(self.current()) else { return false };
+        let guarded = |spec: &TaskSpec| {
+            (
+                spec.run.keeps_instances,
+                spec.guards,
+                spec.queries().into_iter().filter(Query::lists_instances).collect_set(),
+            )
+        };
+        latest.number != current.number
+            && latest.needs_validation()
+            && current.spec.run.keeps_instances
+            && guarded(&latest.spec) == guarded(&current.spec)
     }
 
     /// Returns the revision with this number.

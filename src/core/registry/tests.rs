@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     fn reload(&mut self, files: &[TaskSpec]) {
-        self.reconciler().reload(files.to_vec(), ModuleScans::new());
+        self.reconciler().reload(files.to_vec(), ModuleScans::new(), |_| false);
     }
 
     fn submit(&mut self, name: &str, source: Source) -> Result<(), RegistryError> {
@@ -281,8 +281,33 @@ fn the_current_revision_stays_active_while_the_candidate_is_rejected() {
     for (at, expected) in [(100, &good), (120, &bad), (899, &good), (900, &bad), (3600, &bad), (99_999, &good)] {
         cluster.registry.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
         cluster.leader.origin.at = at;
-        cluster.registry.retry_due(&cluster.leader);
+        cluster.registry.retry_due(&cluster.leader, |_| false);
         assert_eq!(cluster.registry.tasks(), expected, "{at}");
+    }
+}
+
+#[test]
+fn a_retry_waits_while_instances_are_kept_unless_the_edit_may_clear_the_guard() {
+    let guarded = |variables: &[(&str, &str)], min_instances| {
+        let mut spec = module(variables);
+        spec.guards.min_instances = Some(min_instances);
+        spec.run.keeps_instances = true;
+        [spec]
+    };
+    let good = guarded(&[], 3);
+    for (min_instances, is_deferred) in [(3, true), (1, false)] {
+        let bad = guarded(&[("unknown", "1")], min_instances);
+        let mut cluster = Cluster::new(&good);
+        cluster.run("1");
+        cluster.reload(&bad);
+        cluster.leader.origin.at = 99_999;
+        cluster.registry.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
+        cluster.reconciler().reload(bad.to_vec(), ModuleScans::new(), |_| true);
+        cluster.take_over("a2", &bad);
+        cluster.registry.retry_due(&cluster.leader, |_| true);
+        assert_eq!(&cluster.registry.tasks(), if is_deferred { &good } else { &bad });
+        cluster.registry.retry_due(&cluster.leader, |_| false);
+        assert_eq!(cluster.registry.tasks(), bad, "the next leader remembers the retry");
     }
 }
 

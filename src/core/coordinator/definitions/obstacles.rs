@@ -132,8 +132,10 @@ fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
         Some(at) => format!("The leader retries it at {at}, on reload and on a requested run"),
         None => "A reload or a requested run retries it".to_owned(),
     };
+    let is_deferrable = candidate.rejection.is_some() && task.retry_may_wait();
+    let deferral = if is_deferrable { ", but a guard that trips defers the retry unless it is overridden" } else { "" };
     let message = format!(
-        "revision {} failed validation, so runs use revision {}. {}. {retry_hint}; fix it or roll back",
+        "revision {} failed validation, so runs use revision {}. {}. {retry_hint}{deferral}; fix it or roll back",
         candidate.number, task.record.current, rejection.reason,
     );
     let obstacle = ObstacleKind::RevisionRejected.cleared_by(format!("quorate task rollback {name}"), message);

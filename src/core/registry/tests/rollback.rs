@@ -275,7 +275,7 @@ impl Cluster {
         let mut spec = module(&[]);
         let Work::Terraform(work) = &mut spec.work else { unreachable!() };
         work.module = "/m".to_owned();
-        self.reconciler().reload(vec![spec], [("m".into(), module_scan)].into());
+        self.reconciler().reload(vec![spec], [("m".into(), module_scan)].into(), |_| false);
         self.run("1");
         self.end_apply("m", Succeeded);
         self.registry.revision("m").unwrap().files().parts["m"]

@@ -254,6 +254,17 @@ impl<'a> TasksView<'a> {
         if matches!(keeping, Some(Keeping::Active(_))) { None } else { self.guard_violation(task) }
     }
 
+    /// Whether the guard of a task with `guard_mode = "keep"` trips, or may trip once a new leader has the task's inputs.
+    pub(crate) fn may_keep_instances(self, task: &str) -> bool {
+        self.task_states.get(task).is_some_and(|task_state| {
+            let is_undecided = || {
+                *task_state.accepted_loss() == AcceptedLoss::Nothing && self.sources.missing_input(task_state).is_some()
+            };
+            task_state.definition.spec.run.keeps_instances
+                && (is_undecided() || keep::decide(task_state, self.sources, self.holds).is_some())
+        })
+    }
+
     /// Why the windows of this definition forbid an apply at this time.
     pub(crate) fn closed_window(self, spec: &TaskSpec, now: DateTime<Utc>) -> Option<ClosedWindow> {
         self.scheduler.blocks.task_windows(&spec.run.rollout).blocked_at(now)
