@@ -175,10 +175,11 @@ fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
     let mut commands = Vec::new();
     for mut advice in all_advice {
         let cause = advice.cause.as_ref().map(ToString::to_string).unwrap_or_default();
-        let until = advice.at.as_ref().map(|at| format!(" (until {})", time::display(at, now))).unwrap_or_default();
+        let label = if advice.is_retry() { "next retry at" } else { "resumes at" };
+        let when = advice.at.as_ref().map(|at| format!(" ({label} {})", time::display(at, now))).unwrap_or_default();
         // An override affects all instances, so it is no advice about one of them.
         advice.command.take_if(|command| command.starts_with("quorate task run "));
-        details.push(format!("{cause}: {}{until}", advice.text));
+        details.push(format!("{cause}: {}{when}", advice.text_beside_time()));
         let lines = sync::command_lines(&advice).into_iter().filter(|line| !commands.contains(line));
         commands.extend(lines.collect::<Vec<_>>());
     }

@@ -36,7 +36,7 @@ use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK};
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::report::RunResult;
+use quorate_core::task::report::{RETRIED, RunResult};
 use quorate_report::error_summary;
 use serde_json::Value;
 
@@ -280,7 +280,8 @@ fn render_headline(row: &Digest<'_>, view: View) -> String {
 
 /// Opens the piped view with the status, the task's row and its obstacles.
 fn render_overview(row: &Digest<'_>, view: View) -> String {
-    let (task, now) = (row.task, row.now);
+    let now = row.now;
+    let task = &without_retry_time(row.task);
     let columns = [Column::Task, Column::Enabled, Column::RunStatus, Column::ActivityAndSync];
     let mut overview = Column::table(&columns);
     overview.row(Column::cells(&columns, row));
@@ -298,6 +299,19 @@ fn render_overview(row: &Digest<'_>, view: View) -> String {
         );
     }
     render_status(task, view) + &overview.render(view) + "\n"
+}
+
+/// Leaves the time of a retry to the field `Next retry`.
+fn without_retry_time(task: &ClusterTaskBody) -> ClusterTaskBody {
+    let mut task = task.clone();
+    if let Some(next) =
+        task.next.as_mut().filter(|next| next.is_retry() && next.at.is_some() && next.at == task.next_retry)
+    {
+        next.text = next.text_beside_time();
+        next.at = None;
+        task.summary.iter_mut().for_each(|summary| summary.reason = summary.reason.replace(RETRIED, ""));
+    }
+    task
 }
 
 /// Renders the task's settings, revision and warnings.

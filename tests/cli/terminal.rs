@@ -201,7 +201,7 @@ fn many_tasks_fit_one_screen_and_only_a_pipe_changes_the_layout() {
     wait_for_runs(&site, None);
     for width in WIDTHS {
         let text = screen(&site, width, "status");
-        assert_once(&text, &["HTTP 403; retries in", "HTTP 503", "t5", "6 in sync"]);
+        assert_once(&text, &["HTTP 403; next retry in", "HTTP 503", "t5", "6 in sync"]);
         assert!(text.lines().count() <= 24 && text.contains(&format!("quorate task logs {long_name}\n")), "{text}");
         assert_once(&screen(&site, width, "task list"), &[&long_name, "t11 in sync"]);
     }

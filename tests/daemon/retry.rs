@@ -102,6 +102,29 @@ fn the_advised_retry_is_refused_while_a_guard_blocks_and_then_runs_a_parked_task
 }
 
 #[test]
+fn the_time_of_a_failed_task_is_called_its_next_retry_once() {
+    let sandbox = Sandbox::new();
+    let mut site = Site::new(1, "calm", "5400ms", Vec::new());
+    site.shape.more = CONFIG
+        .replace("DIR/", &sandbox.path("").to_string_lossy())
+        .replace("OPTIONS", "")
+        .replace(r#"park_after = 1  park_base = "1h""#, r#"retry_later = true  retry_later_base = "10m""#);
+    let mut balancer = Balancer { sandbox, site };
+    balancer.list(&["w1", "w2"]);
+    balancer.sandbox.file("down", "");
+    balancer.site.bootstrap();
+    until("the run has failed", || {
+        balancer.site[0].get("/v1/cluster/tasks").is_some_and(|answer| answer.body.contains("the last run failed"))
+    });
+    for command in [["task", "show", "lb"], ["instance", "show", "w1"]] {
+        let shown = stdout(&balancer.site.command(0, &command)).to_lowercase();
+        let counts = ["next retry", "automatically", "resumes", "(until"].map(|words| shown.matches(words).count());
+        assert_eq!(counts, [1, 0, 0, 0], "{shown}");
+    }
+    balancer.site.end();
+}
+
+#[test]
 fn a_pause_defers_a_retry_which_keeps_the_missing_instances_under_the_next_leader() {
     let balancer = Balancer::parked("guard_mode = \"keep\"");
     balancer.list(&["w3"]);

@@ -1,6 +1,7 @@
 //! The body for a task's next step, and the advice that a client derives from it.
 
 use quorate_core::task::next::{Actor, NextAction};
+use quorate_core::task::report::RETRIED;
 use quorate_core::task::{ObstacleKind, Tag};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +52,17 @@ impl NextBody {
     /// Whether the cause has this tag.
     pub fn is_caused_by(&self, tag: Tag) -> bool {
         self.cause.as_ref().is_some_and(|cause| cause.has(tag))
+    }
+
+    /// Whether [`Self::at`] is the time of the next retry.
+    pub fn is_retry(&self) -> bool {
+        self.action.is_any(&[NextAction::Retry, NextAction::PushState])
+            || self.cause == Some(ObstacleKind::Failed.into())
+    }
+
+    /// Returns the text for a screen that also gives the time, which already says that there is a retry.
+    pub fn text_beside_time(&self) -> String {
+        if self.at.is_some() { self.text.replace(RETRIED, "") } else { self.text.clone() }
     }
 
     /// Whether a caller should stop waiting for a requested run.

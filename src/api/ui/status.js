@@ -54,8 +54,9 @@ export function adviceCommands({ name, cause = name, command }) {
 
 /** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */
 export function obstacleText({ name, text, until, action }, since) {
-  const verb = ["failed", "retry", "parked"].includes(name) || ["retry", "push-state"].includes(action) ? "Retries" : "Resumes";
-  return [withCode(text), subline(
+  const verb = ["failed", "retry", "parked"].includes(name) || ["retry", "push-state"].includes(action) ? "Next retry" : "Resumes";
+  // The time already says that there is a retry.
+  return [withCode(until ? text.replace(". It is retried automatically", "") : text), subline(
     since ? ["Out of sync for ", relativeTime(since, "for"), ` (${name})`] : `Obstacle: ${name}`,
     until && [` · ${verb} `, relativeTime(until)])];
 }

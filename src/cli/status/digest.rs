@@ -8,7 +8,6 @@ use quorate_api::bodies::{
     ActivityState, ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SummaryStatus, SyncState, is_redacted_output,
 };
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::next::NextAction;
 use quorate_core::task::report::LAST_RUN_FAILED;
 use quorate_report::error_summary;
 
@@ -207,12 +206,11 @@ impl<'a> Digest<'a> {
         }
         match self.next_step() {
             Some(next) => {
-                let is_retry = next.action.is_any(&[NextAction::Retry, NextAction::PushState])
-                    || next.cause == Some(ObstacleKind::Failed.into());
-                Some(format!("{} in {}", if is_retry { "retries" } else { "resumes" }, remaining(next.at.as_deref()?)?))
+                let event = if next.is_retry() { "next retry" } else { "resumes" };
+                Some(format!("{event} in {}", remaining(next.at.as_deref()?)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,
-            None if is_failing => Some(format!("retries in {}", remaining(task.next_retry.as_deref()?)?)),
+            None if is_failing => Some(format!("next retry in {}", remaining(task.next_retry.as_deref()?)?)),
             None => Some(format!("next run in {}", remaining(task.next_run.as_deref()?)?)),
         }
     }
@@ -220,19 +218,21 @@ impl<'a> Digest<'a> {
 
 fn join(parts: impl IntoIterator<Item = String>) -> String {
     let parts = parts.into_iter().filter(|part| !part.is_empty());
-    parts.reduce(|text, part| format!("{}; {part}", text.trim_end_matches('.'))).unwrap_or_default()
+    let separator = |part: &str| if part.starts_with(char::is_uppercase) { '.' } else { ';' };
+    parts.reduce(|text, part| format!("{}{} {part}", text.trim_end_matches('.'), separator(&part))).unwrap_or_default()
 }
 
 /// Returns what an obstacle adds to the status and to the screen's pause notice.
 fn describe(advice: &NextBody) -> Option<String> {
+    let text = advice.text_beside_time();
     let text = match advice.cause.as_ref()?.known() {
         Some(ObstacleKind::Disabled | ObstacleKind::Running) => "",
         Some(ObstacleKind::Paused) => "paused",
         Some(ObstacleKind::Retry) => "an attempt failed",
         Some(ObstacleKind::Failed) => {
-            advice.text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
+            text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
         }
-        _ => &advice.text,
+        _ => &text,
     };
     (!text.is_empty()).then(|| clean(text))
 }

@@ -339,6 +339,8 @@ pub const ERROR_MAX: usize = 4 * 1024;
 
 /// Starts the text of the `failed` obstacle. The CLI omits it beside the status *failing*, also for released agents.
 pub const LAST_RUN_FAILED: &str = "the last run failed";
+/// What the obstacle of a failed task adds if a retry is pending.
+pub const RETRIED: &str = ". It is retried automatically";
 
 /// Stands for an earlier retry's error that equals the latest one, if there is no room to repeat it.
 pub const SAME_ERROR: &str = "the same error";

@@ -10,7 +10,9 @@ use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
-use crate::task::report::{ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RunEvent, RunResult, Status, TaskReport};
+use crate::task::report::{
+    ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RETRIED, RunEvent, RunResult, Status, TaskReport,
+};
 use crate::task::{Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, Tag, retry_command};
 
 const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel one with `quorate task cancel`, or raise \
@@ -265,7 +267,7 @@ impl TaskState {
             _ if kind == ObstacleKind::Failed && policy.failure_needs_attention() => {
                 let outlook = match self.retry_blocker() {
                     Some(blocker) => format!(". A retry waits until the obstacle `{}` clears", blocker.kind.name()),
-                    None if self.has_retry() => ". It is retried automatically".to_owned(),
+                    None if self.has_retry() => RETRIED.to_owned(),
                     None => String::new(),
                 };
                 kind.cleared_by(command, text + &outlook)
