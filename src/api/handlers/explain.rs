@@ -99,7 +99,12 @@ fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask 
         body.obstacles = report.obstacles.iter().map(obstacle_body).collect();
         body.next = report.next.as_ref().map(next_body);
         if context.roles.allows_task(Role::Operate, &report.name) {
-            body.error_summary = report.failed_run().and_then(|run| run.error.as_deref()).map(error_summary::summarize);
+            let attempt_error = report.run.as_ref().and_then(|run| run.attempt_error.as_deref());
+            body.error_summary = report
+                .failed_run()
+                .and_then(|run| run.error.as_deref())
+                .or(attempt_error)
+                .map(error_summary::summarize);
         }
     }
     body.excluded = match task.excluding_filter {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{
     ActiveRunBody, Activity, ActivityState, AttentionKind, ClusterTaskBody, OpenEnum, ProblemBody, Progress,
+    SummaryStatus,
 };
+use quorate_cluster::collections::Collect as _;
 use quorate_core::task::Trigger;
 use quorate_core::task::report::{RunResult, Status};
 
@@ -119,10 +121,24 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], no
         problems.iter().any(|it| it.kind == AttentionKind::Behind && it.subject.name == task.name)
     };
     let waiting_count = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
+    // Between a run's attempts, no problem has the error yet.
+    let mut shown_errors = problems.iter().filter_map(|problem| problem.error.as_ref()).collect_set();
+    let errors_max = shown_errors.len() + REASONS_MAX;
     for task in tasks {
         table.row(Column::cells(&columns, &Digest::new(task, now)));
         if waiting_count <= REASONS_MAX && !is_explained(task) {
             add_reason(&mut table, task, now);
+        }
+        let error = task
+            .summary
+            .as_ref()
+            .filter(|summary| summary.status == SummaryStatus::Failing)
+            .and_then(|summary| summary.error.as_ref());
+        if let Some(error) = error
+            && shown_errors.len() < errors_max
+            && shown_errors.insert(error)
+        {
+            table.note(Style::Bad, &format!("Last error: {error}"), usize::MAX);
         }
     }
     summary::add_column(&mut table, tasks.iter().map(|task| task.summary.as_ref()));

@@ -368,6 +368,19 @@ fn grouped_tasks_show_their_own_resume_time() {
 }
 
 #[test]
+fn the_error_of_an_attempt_is_shown_once() {
+    let (cluster, now) = sample();
+    let retry = json!({"name": "retry", "text": "an attempt failed", "ends": "by-itself", "chosen": false});
+    let summary = json!({"status": "failing", "reason": "an attempt failed", "error": "no master socket"});
+    let mut tasks: Vec<_> = (0..6).map(|number| behind(&format!("t{number}"), &retry)).collect();
+    for task in &mut tasks {
+        task.summary = serde_json::from_value(summary.clone()).unwrap();
+    }
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
+    assert_eq!(text.matches("Last error: no master socket").count(), 1, "{text}");
+}
+
+#[test]
 fn an_ineligible_agent_is_not_shown_as_ready() {
     let (mut cluster, now) = sample();
     let standby = json!({"ready": 4, "pending": 0, "failed": 0});
