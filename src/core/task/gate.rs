@@ -375,6 +375,7 @@ fn deferred_obstacle(changes: &[DeferredChanges], remove_within: Option<Duration
     Some(ObstacleKind::Order.self_clearing(match remove_within {
         _ if !changes.iter().any(|it| it.is_removal) => text,
         Some(limit) => format!("{text}; `remove_within` limits this wait to {}", duration::show(limit)),
+        None if changes.iter().any(|changes| changes.has_later_limit) => text,
         None => format!("{text}; to limit this wait, set `remove_within` in the task that carries the traffic"),
     }))
 }

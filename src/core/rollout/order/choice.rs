@@ -60,11 +60,13 @@ pub struct DeferredChanges {
     pub is_removal: bool,
     /// The number of instances.
     pub count: usize,
+    /// Whether a later task has `remove_within`. That task carries the traffic, so the waiting one must not get the setting.
+    pub has_later_limit: bool,
 }
 
 impl fmt::Display for DeferredChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { blocking_task, is_removal, count } = self;
+        let Self { blocking_task, is_removal, count, .. } = self;
         let verb = if *is_removal { "remove" } else { "add" };
         let plural = if *count == 1 { "" } else { "s" };
         write!(f, "task '{blocking_task}' must {verb} {count} instance{plural} first")
@@ -104,7 +106,12 @@ impl ChosenInstances {
     fn record_deferred(&mut self, blocking_task: &TaskName, is_removal: bool) {
         match self.deferred.iter_mut().find(|it| it.blocking_task == *blocking_task) {
             Some(changes) => changes.count += 1,
-            None => self.deferred.push(DeferredChanges { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
+            None => self.deferred.push(DeferredChanges {
+                blocking_task: blocking_task.clone(),
+                is_removal,
+                count: 1,
+                has_later_limit: false,
+            }),
         }
     }
 
@@ -308,6 +315,9 @@ impl<'a> Chooser<'a> {
                 });
             }
         }
+        let mut later_nodes = node.position.downstream.iter().filter_map(|name| self.nodes.get(name));
+        let has_later_limit = later_nodes.any(|later| later.position.remove_within.is_some());
+        choice.deferred.iter_mut().for_each(|changes| changes.has_later_limit = has_later_limit);
         retained
     }
 

@@ -77,6 +77,9 @@ fn remove_within_applies_per_instance_and_preserves_upstream_removal_order() {
     world.pass(4.0);
     world.register("c:1");
     assert_eq!(world.active(), ["dns"], "its run hangs");
+    assert!(world.obstacle("lb", ObstacleKind::Order).text.ends_with("`remove_within` limits this wait to 5s"));
+    let firewall = world.obstacle("fw", ObstacleKind::Order).text;
+    assert!(!firewall.contains("remove_within"), "the balancer already has it: {firewall}");
     world.pass(1.0);
     assert_eq!(world.active(), ["dns", "lb"]);
     assert_eq!(world.end("lb", Outcome::Success), "lb b:1 c:1");
