@@ -8,6 +8,7 @@ mod change;
 mod create;
 mod deploy;
 mod dialogue;
+mod drift;
 mod failure;
 mod follow;
 mod hidden;
@@ -30,9 +31,9 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{
-    ActivityState, ClusterTaskBody, ClusterTasksBody, DriftBody, OpenEnum, PlanBody, StatusSummary, TaskChange,
+    ActivityState, ClusterTaskBody, ClusterTasksBody, OpenEnum, PlanBody, RunBody, Runs, StatusSummary, TaskChange,
 };
-use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK};
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS, GET_TASK};
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::task::ObstacleKind;
@@ -207,9 +208,14 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&task));
     }
     let (now, view) = (clock::wall().fixed_offset(), args.view.detect());
-    let changes = inputs::fetch_run_causes(&client, name, view);
+    // The run that corrected drift may be older than those that are shown.
+    let limit = if tasks.tasks[position].drift.is_some() { 100 } else { 5 };
+    let runs = client
+        .fetch::<Runs>(GET_RUNS.with("limit", limit).with("task", name))
+        .map(|body| body.runs)
+        .unwrap_or_default();
     let work_label = if view.is_terminal { fetch_work_label(&client, name) } else { "Source" };
-    let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], work_label, &changes, now, view);
+    let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], work_label, &runs, now, view);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, view)));
     print_stdout(&text)
 }
@@ -242,17 +248,17 @@ fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>, view: View) -> S
     lines.map(|line| format(line) + "\n").collect()
 }
 
-/// Renders `task show`. `changes` maps run IDs to the input changes that triggered them.
+/// Renders `task show`. `runs` has the details of the latest runs.
 fn render_task(
     task: &ClusterTaskBody,
     work_label: &str,
-    changes: &BTreeMap<String, Vec<String>>,
+    runs: &[RunBody],
     now: DateTime<FixedOffset>,
     view: View,
 ) -> String {
     let row = Digest::with_all_obstacles(task, now);
     let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
-    text.push_str(&render_fields(task, work_label, now, view));
+    text.push_str(&render_fields(task, work_label, runs, now, view));
     text.push_str(&render_repeat_output(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
     text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
@@ -261,7 +267,7 @@ fn render_task(
         text.extend(row.full_error().map(|error| failure::render(error, view)));
     }
     text.push('\n');
-    text.push_str(&render_runs(&row, changes, view));
+    text.push_str(&render_runs(&row, &inputs::run_causes(runs, view), view));
     if view.is_terminal {
         text.push_str(&steps::render(&[row], view));
     }
@@ -315,7 +321,13 @@ fn without_retry_time(task: &ClusterTaskBody) -> ClusterTaskBody {
 }
 
 /// Renders the task's settings, revision and warnings.
-fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_fields(
+    task: &ClusterTaskBody,
+    work_label: &str,
+    runs: &[RunBody],
+    now: DateTime<FixedOffset>,
+    view: View,
+) -> String {
     let mut text = String::new();
     let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
     let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
@@ -355,7 +367,7 @@ fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOf
         ("Warning", task.target_warnings.join("; ")),
         ("Warning", task.definition_warnings.join("; ")),
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
-        ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
+        ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift::line(drift, runs, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),
     ] {
         let is_detail = match name {
@@ -486,26 +498,6 @@ fn render_repeat_output(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view
     view.field("Output", INDENT, Style::Plain, &text) + &view.labeled("", INDENT, Style::Plain, &[command])
 }
 
-/// Whether there is drift, and when the last check was.
-fn drift_line(drift: &DriftBody, now: DateTime<FixedOffset>) -> String {
-    let display_time = |text: &str| {
-        time::parse(text, &now).map_or_else(|| text.to_owned(), |display_time| time::format_time(display_time, now))
-    };
-    let checked_at = display_time(&drift.checked);
-    let failure_note = drift
-        .error
-        .as_ref()
-        .map_or_else(String::new, |reason| format!("; the drift check at {checked_at} failed: {reason}"));
-    match &drift.found {
-        None if drift.repeated => format!("the command was last repeated at {checked_at}"),
-        None if drift.error.is_none() => format!("none at {checked_at}"),
-        None => format!("not known{failure_note}"),
-        Some(detected) => {
-            format!("since {}: {} (run {}){failure_note}", display_time(&detected.since), detected.text, detected.run)
-        }
-    }
-}
-
 /// Describes the last change to a task: what it was, who made it and when.
 fn last_change_line(change: &TaskChange, now: DateTime<FixedOffset>) -> String {
     let changed_at = time::parse(&change.at, &now)
@@ -558,13 +550,10 @@ new   no       unknown     never                 -       disabled               
 dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
         assert_eq!(list_table(&tasks, now).render(View::PIPED), expected);
-        assert!(
-            render_task(&tasks[0], "Source", &BTreeMap::new(), now, View::PIPED)
-                .contains("\nWhere      cts-02 ran it last\n")
-        );
-        assert!(render_task(&tasks[3], "Source", &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-01\n"));
+        assert!(render_task(&tasks[0], "Source", &[], now, View::PIPED).contains("\nWhere      cts-02 ran it last\n"));
+        assert!(render_task(&tasks[3], "Source", &[], now, View::PIPED).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_task(&tasks[1], "Source", &BTreeMap::new(), now, View::PIPED);
+        let text = render_task(&tasks[1], "Source", &[], now, View::PIPED);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
@@ -581,13 +570,9 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         task.events[0].asked_by = Some(requester.to_owned());
         (task.events[0].agent, task.events[0].exit_code) = (Some("cts-02".to_owned()), Some(0));
-        let text = render_task(
-            &task,
-            "Source",
-            &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
-            now,
-            View::PIPED,
-        );
+        let changed = serde_json::json!({"inputs": [{"kind": "key", "name": "a", "added": 1, "changed": 0, "removed": 0}], "more": 0});
+        let run = serde_json::json!({"id": task.events[0].id, "task": task.name, "state": "done", "changed": changed});
+        let text = render_task(&task, "Source", &[serde_json::from_value(run).unwrap()], now, View::PIPED);
         assert!(text.contains(&format!("\nChanged    disabled by {requester}, 04:02:00\n")), "{text}");
         assert!(
             text.contains(&format!(
@@ -604,7 +589,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_task(&task, "Source", &BTreeMap::new(), sample().1, View::PIPED);
+        let text = render_task(&task, "Source", &[], sample().1, View::PIPED);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -626,7 +611,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
 8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
     exit status 1 [31mcannot reach the firewall
 ";
-        assert_eq!(render_task(&sample_tasks().tasks[1], "Source", &BTreeMap::new(), now, View::PIPED), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], "Source", &[], now, View::PIPED), expected);
     }
 
     #[test]

@@ -49,12 +49,21 @@ function otherObstacles({ name, sync, next, obstacles = [] }, problems) {
     { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle, next, command: commandOf(obstacle) }));
 }
 
+/** Whether drift triggered a run, or the run changed resources although no input had changed. */
+const isCorrection = ({ trigger, changed, changes }) => trigger === "drift"
+  || (trigger !== "retry" && changed?.inputs.length === 0 && changes?.resources.length + changes?.more_resources > 0);
+
 /** Renders the result of the latest drift check. */
-function drift(task) {
+function drift({ task, runs }) {
   if (!task.drift) return null;
   const { found, checked, error, repeated, last_output: output } = task.drift;
+  // A success clears `found`, but leaves the time of the check that found it. `task show` has the same rule.
+  const later = runs.filter((run) => !run.skipped && Date.parse(run.end_time) > Date.parse(checked)).reverse();
+  const success = !found && !repeated && !error && later.find((run) => run.outcome === "success");
+  const verdict = !success ? "none" : isCorrection(later[0]) ? "corrected" : "none known";
   return [
-    h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge("none", "success")),
+    h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge(verdict, "success")),
+    success ? hint("Applied ", formatTime(success.end_time), " by run ", runLink(success.id)) : null,
     hint(repeated ? "Repeated " : "Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
     output ? hint("A repeat last printed output ", formatTime(output.end_time), ": ", runLink(output.run)) : null,
     error ? errorText(`The last check failed: ${errorSummary(task.drift)}`) : null,
@@ -254,7 +263,7 @@ export function taskPage(name, initialTab, context) {
       const current = detail.text && detail.id !== task.plan?.id ? { text: null, error: "Loading…" } : detail;
       return [statusSection(data), plan(name, task, current, act, denial),
         h("div", { key: "columns", class: "columns" }, instances?.(), lastRuns(data)),
-        h("h2", {}, "Details"), taskFacts(data), chainView(name, task.rollout?.chain), outputs?.(), drift(task)];
+        h("h2", {}, "Details"), taskFacts(data), chainView(name, task.rollout?.chain), outputs?.(), drift(data)];
     },
   }, {
     id: "runs",

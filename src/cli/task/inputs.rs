@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
-use quorate_api::endpoints::{GET_INPUTS, GET_RUNS};
+use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody};
+use quorate_api::endpoints::GET_INPUTS;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::task::{ChangeAction, ChangedKind};
 use serde_json::Value;
@@ -24,12 +24,9 @@ pub(super) fn fetch(client: &Client, name: &str) -> Result<(Value, InputsBody), 
     Ok((value, body))
 }
 
-/// Returns the causes of the latest runs, by run ID. Empty for older agents.
-pub(super) fn fetch_run_causes(client: &Client, name: &str, view: View) -> BTreeMap<String, Vec<String>> {
-    let response = client.call(GET_RUNS.with("limit", 5).with("task", name));
-    let runs = response.ok().and_then(|value| client.deserialize::<Runs>(&value).ok());
-    let runs = runs.into_iter().flat_map(|runs| runs.runs);
-    runs.map(|run| (run.id.clone(), format_causes(&run, view))).collect_map()
+/// Returns the causes of the latest runs, by run ID.
+pub(super) fn run_causes(runs: &[RunBody], view: View) -> BTreeMap<String, Vec<String>> {
+    runs.iter().map(|run| (run.id.clone(), format_causes(run, view))).collect_map()
 }
 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
