@@ -309,6 +309,10 @@ fn a_failover_loses_neither_the_name_of_a_removed_instance_nor_the_output_of_a_r
     let shown = setup.wait_shown("web-2", "large no removed at");
     assert_has(&shown, &["10.9.0.2:80", "no longer registered"], &[]);
     setup.wait_shown("web-2", "small no removed at");
+    for name in ["web-2", "10.9.0.2:80"] {
+        assert_has(&setup.run(&["task", "wait", "-removed", name, "small"]), &["was removed"], &[]);
+    }
+    assert_has(&setup.run(&["task", "wait", "-removed", "web-22", "small"]), &["never seen"], &[]);
     assert_has(&setup.wait_shown("web-2", "of plain at"), &["Unnamed"], &["of small at"]);
     assert_has(&setup.wait_shown("api", "large no removed at"), &["10.9.0.2:80", "api of api, 10.9.0.1:80"], &[]);
     assert_has(&setup.run(&["task", "show", "small"]), &[&format!("quorate task logs -run {repeat} small")], &[]);

@@ -123,7 +123,7 @@ fn an_id_that_equals_its_service_name_stays_valid_across_a_failover() {
     site.wait_leader(1, &[1, 2]);
     assert!(quorate(&site, 2, "task wait").status.success());
     let resumed = format!("/v1/wait?removed=web&resume={}", first["id"].as_str().unwrap());
-    for (path, is_seen) in [(resumed.as_str(), true), ("/v1/wait?removed=web", false)] {
+    for (path, is_seen) in [(resumed.as_str(), true), ("/v1/wait?removed=web", true), ("/v1/wait?removed=wep", false)] {
         let status: Value = serde_json::from_str(&site[2].call("GET", path, None).1).unwrap();
         assert_eq!([&status["done"], &status["seen"]], [true, is_seen], "{status}");
     }

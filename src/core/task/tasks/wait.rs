@@ -17,12 +17,13 @@ use crate::rollout::wait::{
     self, Candidates, Goal, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
     WaitStatus,
 };
-use crate::task::StartAttempt;
 use crate::task::explain::{KnownInstances, TaskInstances};
 use crate::task::holds::Holds;
+use crate::task::run_search::TaskRuns;
 use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, TaskState};
 use crate::task::task_states::TaskStates;
+use crate::task::{ChangeAction, StartAttempt};
 
 /// Handles `task wait` requests and instance lookups.
 pub(crate) struct WaitHandler<'a> {
@@ -54,7 +55,10 @@ impl WaitHandler<'_> {
                     }
                 }
             }
-            waits.poll(request, name.as_ref(), &facts, &candidates, at.mono)
+            let status = waits.poll(request, name.as_ref(), &facts, &candidates, at.mono)?;
+            let was_removed =
+                !status.is_seen && task_states.iter().any(|task_state| has_named_removal(task_state, request));
+            Ok(if was_removed { WaitStatus { is_seen: true, hint: None, ..status } } else { status })
         });
         self.sources.waits = waits;
         status
@@ -296,6 +300,14 @@ impl WaitHandler<'_> {
         let applied = self.sources.order.last_applied(task_state.name()).collect_map();
         queries.filter_map(|query| applied.get(&query).copied()).flatten().collect()
     }
+}
+
+/// Whether a stored run names the removal that a caller waits for. A new leader may know the instance from nothing else.
+fn has_named_removal(task_state: &TaskState, request: &WaitPoll) -> bool {
+    let Goal::Removed(name) = &request.goal else { return false };
+    let runs = TaskRuns::new(&task_state.history.saved().events);
+    runs.causes()
+        .any(|cause| cause.change == ChangeAction::Removed && cause.has_name(name, task_state.name(), &request.roles))
 }
 
 fn routing_field_set<'a>(instances: impl Iterator<Item = &'a Instance>) -> BTreeSet<RoutingFields<'a>> {
