@@ -66,6 +66,13 @@ pub fn summarize(error: &str) -> String {
 }
 
 fn summarize_attempt(error: &str) -> String {
+    // Whatever Terraform had printed by then is not why it ended.
+    if let Some(heading) = error.lines().next()
+        && heading.starts_with("error tf-")
+        && heading.contains("': terminated by signal ")
+    {
+        return shorten(heading);
+    }
     let diagnostics = diagnostics(error);
     let Some((first, others)) = diagnostics.split_first() else {
         let is_terraform = error.starts_with("error tf-");

@@ -509,11 +509,22 @@ impl Run {
     }
 
     fn failure_message(&self, kind: StepKind, exit: Exit, output: &StepOutput<'_>) -> String {
+        if exit == Exit::Code(2)
+            && let Some(signal) = caught_signal(output.stderr)
+        {
+            // The dump is in the run's log, and would push this out of a stored error.
+            return format!("error tf-{} for '{}': terminated by signal {signal}", kind.as_str(), self.task);
+        }
         let exit_description = match exit {
             Exit::Code(code) => format!("exit status {code}"),
-            Exit::Signal(signal) => format!("terminated by signal {signal}"),
+            Exit::Signal(signal) => match signal_hook::low_level::signal_name(signal) {
+                Some(name) => format!("terminated by signal {signal} ({name})"),
+                None => format!("terminated by signal {signal}"),
+            },
         };
-        let text = if output.stderr.trim().is_empty() { output.stdout } else { output.stderr };
+        // Events that report no error show only the progress. The first line of a long output may be cut.
+        let has_events = output.stdout.lines().take(2).any(|line| line.starts_with("{\"@"));
+        let text = if output.stderr.trim().is_empty() && !has_events { output.stdout } else { output.stderr };
         // `init` also prints the sources of nested modules, whose credentials the agent does not know.
         let text = &if kind == StepKind::Init { redact_credentials(&self.for_display(text)) } else { text.to_owned() };
         let is_conflict = kind == StepKind::StatePush && output.is_state_conflict();
@@ -526,6 +537,12 @@ impl Run {
         );
         advice.map_or_else(|| text.trim_end().to_owned(), |advice| format!("{}\n\n{advice}", text.trim_end()))
     }
+}
+
+/// Returns the signal that Go's runtime names before it dumps all stacks and exits, as in `SIGABRT: abort`.
+fn caught_signal(stderr: &str) -> Option<&str> {
+    let heading = stderr.split_once("\nPC=0x")?.0.lines().last()?;
+    heading.split_once(": ").map(|(name, _)| name).filter(|name| name.starts_with("SIG"))
 }
 
 /// Whether `init` may fix this Terraform error. `has_run_init` is whether the run has already initialized the directory.

@@ -120,6 +120,10 @@ fn a_killed_apply_lists_its_resources() {
         (&json!("lost-apply"), &json!([created("it"), created("slow")]))
     );
     assert!(!warning["text"].as_str().unwrap().contains("terraform_data"), "a viewer can read the text");
+    let runs = net.0[0].get("/v1/runs").unwrap().json::<Value>()["runs"].take();
+    let killed = runs.as_array().unwrap().iter().find(|run| run["outcome"] == "failure").unwrap();
+    assert_eq!(killed["error_summary"], "error tf-apply for 'net': terminated by signal 9 (SIGKILL)");
+    assert!(!killed["error"].as_str().unwrap().contains("@level"), "{killed}");
     for command in ["status", "task show net"] {
         let output = stdout(&net.0.command(0, &command.split(' ').collect::<Vec<_>>()));
         assert!(output.contains("module.net.terraform_data.slow"), "{output}");

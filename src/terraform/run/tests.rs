@@ -311,6 +311,19 @@ fn warnings_are_kept_for_the_log() {
 }
 
 #[test]
+fn a_signal_that_go_catches_is_named() {
+    let mut run = run(false);
+    step(
+        &mut run,
+        StepKind::Apply,
+        Exit::Code(2),
+        "",
+        "SIGABRT: abort\nPC=0x47c2a1 m=0 sigcode=0\n\ngoroutine 0\ngs     0x0\n",
+    );
+    failed(&mut run, "error tf-apply for 'edge': terminated by signal SIGABRT");
+}
+
+#[test]
 fn a_step_ended_by_a_signal_fails_regardless_of_its_output() {
     for kind in [StepKind::Init, StepKind::Apply] {
         let mut run = run(kind == StepKind::Init);
