@@ -365,7 +365,8 @@ routes! {
         describe("getRuns", "List runs of all tasks, latest first (not in CTS)")
             .about(
                 "Returns runs in progress, the last 100 runs of each task, and its last 100 runs that are not \
-                 repeated failures. Filters apply before the limit. Run errors are only shown to callers with the operate role for the task.")
+                 repetitions of a failure, or of a success that changed nothing. \
+                 Filters apply before the limit. Run errors are only shown to callers with the operate role for the task.")
             .text("task", "Only runs of this task.")
             .text("request", "With task: only the runs that fulfill the request with this handle.")
             .enum_param("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],

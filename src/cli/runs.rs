@@ -165,6 +165,10 @@ fn notes(body: &Runs, args: &RunsArgs, now: DateTime<FixedOffset>) -> Vec<String
         let tasks = join_names(coverage.dropped_failures.iter().cloned());
         notes.push(format!("Of the older failures of {tasks}, those that only repeated a failure are not stored."));
     }
+    if !coverage.dropped_successes.is_empty() {
+        let tasks = join_names(coverage.dropped_successes.iter().cloned());
+        notes.push(format!("Of the older successes of {tasks}, those that changed nothing are not stored."));
+    }
     if !coverage.unnamed_changes.is_empty() {
         let counts = join_names(coverage.unnamed_changes.iter().map(|(task, count)| format!("{count} of {task}")));
         let effect = if args.instance.is_some() { ", so -instance can miss them" } else { "" };

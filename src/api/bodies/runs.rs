@@ -47,6 +47,9 @@ pub struct RunsCoverage {
     pub history_starts: BTreeMap<String, String>,
     /// The tasks whose history may have dropped repeated failures in the period.
     pub dropped_failures: Vec<String>,
+    /// The tasks whose history may have dropped successes that changed nothing in the period. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped_successes: Vec<String>,
     /// For each task, the number of runs in the period that do not name all of their changes. `instance` can miss those.
     pub unnamed_changes: BTreeMap<String, usize>,
 }

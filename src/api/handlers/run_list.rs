@@ -180,8 +180,11 @@ fn add_gaps(coverage: &mut RunsCoverage, task: &str, history: &TaskRuns<'_>, fil
     if is_search && let Some(start) = history.late_start(filter.period) {
         coverage.history_starts.insert(task.to_owned(), rfc3339_nanos(start));
     }
-    if history.may_omit_failures(filter.period) {
+    if history.may_omit(RunResult::is_failure, filter.period) {
         coverage.dropped_failures.push(task.to_owned());
+    }
+    if history.may_omit(|result| result == RunResult::Success, filter.period) {
+        coverage.dropped_successes.push(task.to_owned());
     }
     let unnamed_count = history.count_unnamed(filter.period);
     if unnamed_count > 0 {

@@ -21,7 +21,7 @@ use crate::extensible::UnknownFields;
 pub struct SavedHistory {
     /// The total number of events ever recorded.
     pub count: u64,
-    /// The latest [`EVENTS_MAX`] events, and as many that are not repeated failures, latest first.
+    /// The latest [`EVENTS_MAX`] events, and as many that are not repeated, latest first.
     pub events: VecDeque<RunEvent>,
     /// The task's latest successful apply.
     pub last_success: LastSuccess,

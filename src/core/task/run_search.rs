@@ -85,10 +85,10 @@ impl<'a> TaskRuns<'a> {
         self.0.last().map(|oldest| oldest.start_time).filter(|start| period.since.is_none_or(|since| since < *start))
     }
 
-    /// Whether the history may have dropped repeated failures in the period.
-    pub fn may_omit_failures(&self, period: Period) -> bool {
+    /// Whether the history may have dropped runs in the period that repeated an earlier one with such a result.
+    pub fn may_omit(&self, has_result: impl Fn(RunResult) -> bool, period: Period) -> bool {
         let mut older_pairs = self.0.windows(2).skip(EVENTS_MAX - 1);
-        older_pairs.any(|pair| pair[1].is_failure() && period.overlaps(pair[1].end_time, pair[0].start_time))
+        older_pairs.any(|pair| has_result(pair[1].result) && period.overlaps(pair[1].end_time, pair[0].start_time))
     }
 
     /// Counts the runs in the period that do not name all of their changes.

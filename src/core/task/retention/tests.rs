@@ -3,6 +3,8 @@ use std::sync::Arc;
 use chrono::DateTime;
 
 use super::*;
+use crate::resource_changes::ResourceChanges;
+use crate::revision::RevisionId;
 use crate::task::report::RunResult::{self, Cancelled, Failure, Success, TimedOut};
 use crate::task::{ChangedKind, InputChange, InputChanges, RunId};
 
@@ -55,4 +57,52 @@ fn a_failure_is_kept_if_it_has_a_change_or_follows_no_failure() {
     // New output from a health check changes no input.
     events.add(200, Failure, Some(&service(0, 1)));
     assert_eq!(events.numbers(), [1, 3, 4, 5, 6].into_iter().chain(108..=207).collect::<Vec<_>>());
+}
+
+/// Whether a success that `edit` has changed outlasts many that are triggered by the output of a health check.
+fn outlasts_noise(edit: impl Fn(&mut RunEvent)) -> bool {
+    let mut events = Events::default();
+    events.add(3, Success, Some(&service(0, 1)));
+    events.0.iter_mut().for_each(|event| event.trigger = "services".to_owned());
+    let noise = events.0[0].clone();
+    edit(&mut events.0[1]);
+    for epoch in 4..300 {
+        events.0.push_front(RunEvent { epoch, ..noise.clone() });
+        drop_old_events(&mut events.0);
+    }
+    assert!(events.numbers().ends_with(&(200..300).collect::<Vec<_>>()) && events.0.len() <= 103);
+    events.numbers().contains(&2)
+}
+
+#[test]
+fn a_success_is_repeated_only_if_it_is_routine_and_known_to_have_changed_nothing() {
+    let module = |event: &mut RunEvent, omitted: Option<u64>| {
+        event.revision = Some(RevisionId::default());
+        event.resources = omitted.map(|omitted| Arc::new(ResourceChanges { omitted, ..ResourceChanges::default() }));
+    };
+    for (trigger, is_kept) in
+        [("consul-kv", false), ("after", false), ("retry", true), ("request", true), ("schedule", true)]
+    {
+        assert_eq!(outlasts_noise(|event| event.trigger = trigger.to_owned()), is_kept, "{trigger}");
+    }
+    for (changed_resources, is_kept) in [(Some(0), false), (Some(1), true), (None, true)] {
+        assert_eq!(outlasts_noise(|event| module(event, changed_resources)), is_kept, "{changed_resources:?}");
+    }
+    assert!(!outlasts_noise(|event| {
+        module(event, None);
+        (event.is_skipped, event.input_changes) = (true, None);
+    }));
+    assert!(outlasts_noise(|event| event.input_changes = None));
+    assert!(outlasts_noise(|event| event.tickets = vec![7]));
+    let removal = InputChanges { names: vec![service(1, 0)], ..InputChanges::default() };
+    assert!(outlasts_noise(|event| event.input_changes = Some(Arc::new(removal.clone()))));
+}
+
+#[test]
+fn an_outage_keeps_the_last_apply_although_it_is_repeated() {
+    let mut events = Events::default();
+    events.add(5, Success, None);
+    events.0.iter_mut().for_each(|event| event.trigger = "services".to_owned());
+    events.add(200, Failure, None);
+    assert_eq!(events.numbers()[..4], [1, 5, 6, 106]);
 }

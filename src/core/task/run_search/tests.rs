@@ -76,5 +76,5 @@ fn dropped_failures_are_reported_only_for_their_period() {
     crate::task::retention::drop_old_events(&mut events);
     let runs = TaskRuns::new(&events);
     let periods = [period(1, 5), period(50, 51), period(110, 300), Period::default()];
-    assert_eq!(periods.map(|period| runs.may_omit_failures(period)), [false, true, false, true]);
+    assert_eq!(periods.map(|period| runs.may_omit(RunResult::is_failure, period)), [false, true, false, true]);
 }
