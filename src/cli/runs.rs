@@ -30,7 +30,7 @@ const NAMES_MAX: usize = 10;
 pub(super) struct RunsArgs {
     #[command(flatten)]
     list: ListArgs,
-    /// Only runs from this time on: a local time of day (03:12, 03:12:30), a duration ago (2h), or RFC 3339
+    /// Only runs from this time on: a local time (03:12, 2026-11-23, "11-23 03:12:30"), a duration ago (2h), or RFC 3339
     #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
     since: Option<TimeArg>,
     /// Only runs up to this time, in the same formats
