@@ -40,7 +40,7 @@ pub(super) enum InstanceCommand {
 pub(super) struct ShowArgs {
     #[command(flatten)]
     list: ListArgs,
-    /// An instance ID, pod name, allocation ID or ADDRESS[:PORT]
+    /// An instance ID, pod name, allocation ID, ADDRESS[:PORT] or node name
     #[arg(value_name = "INSTANCE", value_parser = InstanceName::parse)]
     instance: InstanceName,
     /// Task names or patterns. Defaults to all tasks that watch instances

@@ -162,7 +162,7 @@ fn each_cause_of_a_missing_instance_is_named() {
     setup.wait_shown("web-8", "the node is in maintenance: new-disk");
     assert_has(&setup.show("other-1"), &["Found no instance 'other-1'", "Consul: only api, db, web"], &["node:read"]);
     assert_has(&setup.run(&["instance", "show", "web-2", "guard*"]), &["Found no", "only api, db"], &["web of"]);
-    assert_has(&setup.show("h1"), &["it is a node"], &[]);
+    assert_has(&setup.run_as(None, &["instance", "show", "h1"]), &["it is a node"], &[]);
     assert_has(&setup.refusal(None, &["instance", "show", "web-2", "nothing"]), &["no task matches 'nothing'"], &[]);
 
     // Both instances with Consul's default ID are shown.
@@ -198,6 +198,19 @@ fn only_an_operator_of_the_task_sees_the_source_and_addresses() {
     setup.consul.pause();
     let shown = setup.run_as(None, &["instance", "show", "web-1"]);
     assert_has(&shown, &["lb yes", "requires the operate role"], &["Consul"]);
+}
+
+#[test]
+fn the_name_of_a_node_selects_its_instances_if_nothing_else_has_that_name() {
+    let setup = Setup::start(TASKS, &[INSTANCES.as_slice(), &[("web", "h1", 1)]].concat());
+    register(&setup.consul, "web", "web-3", 2, &check("web-3", "critical", "down"));
+    assert_has(&setup.wait_shown("h2", "web-3 of web"), &["web-2 of web", "api of api, 10.9.0.2"], &["10.9.0.1"]);
+    assert_has(&setup.show("h1"), &["h1 of web"], &["web-1", "api of api"]);
+    let show_as = |token| setup.run_as(token, &["instance", "show", "h2"]);
+    let other_operator = setup.token("guarded");
+    assert_has(&show_as(Some(&other_operator)), &["api of api"], &["of web"]);
+    assert_has(&show_as(None), &["Found no instance"], &["of api", "of web"]);
+    assert_eq!(setup.site.call(FOLLOWER, "GET", "/v1/instances/h2", Some(&setup.operator)).1["seen"], false);
 }
 
 #[test]

@@ -36,13 +36,26 @@ pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     for pattern in &patterns {
         check_pattern(pattern).map_err(ApiError::invalid)?;
     }
-    let known: Result<Box<KnownInstances>, WaitError> =
-        context.handle.request(Request::Explain { name, patterns, roles: context.roles.clone() }).await?;
-    let known = known.map_err(|error| wait::wait_error(context, call, &error))?;
+    let find = async |name: InstanceName| -> ApiResult<Box<KnownInstances>> {
+        let request = Request::Explain { name, patterns: patterns.clone(), roles: context.roles.clone() };
+        let known: Result<Box<KnownInstances>, WaitError> = context.handle.request(request).await?;
+        known.map_err(|error| wait::wait_error(context, call, &error))
+    };
+    let known = find(name).await?;
     let events = runs::finished_runs(context, None).await?;
-    let lookups = context.handle.sources.look_up(known.queries(), &known.name).await;
     let runs = events.iter().map(|(task, events)| (task, TaskRuns::new(events))).collect_map();
-    let matches = known.explain(&lookups, &runs);
+    // The sources are read only once, although a node counts only if nothing else has the name.
+    let lookups = context.handle.sources.look_up(known.queries(), &known.name.or_node()).await;
+    let mut without_node = lookups.clone();
+    for lookup in without_node.values_mut() {
+        lookup.found.retain(|found| known.name.matches(&found.instance));
+    }
+    let mut matches = known.explain(&without_node, &runs);
+    let on_node;
+    if matches.is_empty() {
+        on_node = find(known.name.or_node()).await?;
+        matches = on_node.explain(&lookups, &runs);
+    }
     let unsearched_tasks = known.tasks.iter().filter(|task| !known.may_look_up(task));
     let unnamed_changes = known.tasks.iter().filter_map(|task| {
         let run = runs.get(&task.task)?.latest_unnamed()?;

@@ -31,6 +31,8 @@ pub struct InstanceName {
     port: Option<u16>,
     /// Set if the name may be a workload: the instance IDs that inventories report for a pod with this name.
     pod_instances: Option<BTreeSet<String>>,
+    /// Whether the name also refers to all instances on the node with this name. It never does in a wait.
+    matches_node: bool,
 }
 
 /// What is known about the instances that match a name.
@@ -75,12 +77,31 @@ impl InstanceName {
         if host.is_empty() {
             return Err(InstanceNameError::Empty(text.to_owned()));
         }
-        Ok(Self { text: text.to_owned(), host: host.to_owned(), ip: parse_ip(host), port, pod_instances: None })
+        Ok(Self {
+            text: text.to_owned(),
+            host: host.to_owned(),
+            ip: parse_ip(host),
+            port,
+            pod_instances: None,
+            matches_node: false,
+        })
     }
 
     /// Whether the name refers to this instance.
     pub fn matches(&self, instance: &Instance) -> bool {
-        self.is_id_of(instance) || self.is_address_of(instance) || self.is_workload_of(instance)
+        let is_node = self.matches_node && instance.node.eq_ignore_ascii_case(&self.text);
+        is_node || self.is_id_of(instance) || self.is_address_of(instance) || self.is_workload_of(instance)
+    }
+
+    /// Lets the name also refer to the instances on a node.
+    #[must_use]
+    pub fn or_node(&self) -> Self {
+        Self { matches_node: true, ..self.clone() }
+    }
+
+    /// Returns the role that a caller needs for a task to be searched. Like an address, an instance's node is an input.
+    pub(crate) fn required_role(&self) -> Role {
+        if self.matches_node { Role::Operate } else { Role::Read }
     }
 
     /// Whether the name refers to this `ADDRESS[:PORT]`.

@@ -103,7 +103,7 @@ impl WaitHandler<'_> {
         if !request.patterns.is_empty() {
             specs = wait::select(&request, &specs)?;
         }
-        specs.retain(|spec| has_instances(spec) && request.roles.allows_task(Role::Read, &spec.name));
+        specs.retain(|spec| has_instances(spec) && request.roles.allows_task(name.required_role(), &spec.name));
         let task_states: Vec<_> = specs.iter().filter_map(|spec| self.task_states.get(&spec.name)).collect();
         let waits = &self.sources.waits;
         let candidates = self.candidates(&task_states);
