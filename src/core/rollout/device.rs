@@ -63,10 +63,8 @@ impl<'a> Device<'a> {
     pub(crate) fn presence(&self, matches: impl Fn(&Instance) -> bool, listed: &[&Instance]) -> Presence {
         match self.received(matches) {
             _ if self.may_have_diverged => Presence::Unknown,
-            Presence::Present if !listed.iter().all(|it| self.has_received(it)) => Presence::Unknown,
-            Presence::Present if !listed.is_empty() && listed.iter().all(|it| self.is_overridden(it)) => {
-                Presence::Unknown
-            }
+            Presence::Present if !self.has_received(listed) => Presence::Unknown,
+            Presence::Present if !listed.is_empty() && self.are_overridden(listed) => Presence::Unknown,
             presence => presence,
         }
     }
@@ -137,7 +135,7 @@ impl<'a> Device<'a> {
         let is_in_known_versions = || self.versions.iter().flatten().all(|it| it.iter().copied().any(is_same));
         if self.presence(is_same, &[instance]) == Presence::Present {
             InstanceState::Applied
-        } else if self.has_received(instance) && self.is_overridden(instance) {
+        } else if self.has_received(&[instance]) && self.are_overridden(&[instance]) {
             InstanceState::Overridden
         } else if is_in_known_versions() && baseline.contains(&hashed_name(instance)) {
             InstanceState::Unconfirmed
@@ -177,13 +175,26 @@ impl<'a> Device<'a> {
         }
     }
 
-    fn has_received(&self, instance: &Instance) -> bool {
-        self.received(|it| routing_fields(it) == routing_fields(instance)) == Presence::Present
+    /// Whether every version has all of these instances. Thousands of them can share an ID, so each version is read once.
+    fn has_received(&self, instances: &[&Instance]) -> bool {
+        let has_all = |version: &Vec<&Instance>| {
+            let mut missing = instances.iter().copied().map(routing_fields).collect_set();
+            for instance in version {
+                missing.remove(&routing_fields(instance));
+            }
+            missing.is_empty()
+        };
+        !self.versions.is_empty() && self.versions.iter().all(|version| version.as_ref().is_some_and(has_all))
     }
 
-    fn is_overridden(&self, instance: &Instance) -> bool {
-        let winner = self.rendered.iter().find(|it| it.id == instance.id && it.key() == instance.key());
-        winner.is_some_and(|winner| routing_fields(winner) != routing_fields(instance))
+    /// Whether a different instance with the same key took effect instead of each of these.
+    fn are_overridden(&self, instances: &[&Instance]) -> bool {
+        let ids = instances.iter().map(|instance| &instance.id).collect_set();
+        let rivals = self.rendered.iter().rev().filter(|rival| ids.contains(&rival.id));
+        let winners = rivals.map(|rival| ((&rival.id, rival.key()), routing_fields(rival))).collect_map();
+        instances.iter().all(|instance| {
+            winners.get(&(&instance.id, instance.key())).is_some_and(|winner| *winner != routing_fields(instance))
+        })
     }
 }
 
