@@ -4,19 +4,23 @@
 //! one at a time, even across agents on the same machine. Other tasks do not wait.
 //!
 //! In a directory without a lock file, `init` rewrites each provider in the cache, even while another task is running
-//! it. [`TRUST_CACHE_VARIABLE`] makes `init` use the cached provider instead.
+//! it. [`TRUST_CACHE_VARIABLE`] makes `init` use the cached provider instead. It would then also trust a half-written one,
+//! so the packages that a failed `init` added are removed. No task can be running those yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use regex::Regex;
 use tokio::sync::OwnedMutexGuard;
 
-use super::directory::read_regular;
+use super::directory::{Directory, read_regular};
+use super::revision::releases;
 
 /// The environment variable that specifies the cache directory.
 const CACHE_DIR_VARIABLE: &str = "TF_PLUGIN_CACHE_DIR";
@@ -24,6 +28,8 @@ const CACHE_DIR_VARIABLE: &str = "TF_PLUGIN_CACHE_DIR";
 const TRUST_CACHE_VARIABLE: &str = "TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE";
 /// The retry interval for locking a cache that another agent is using.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of components in the path of a cached package.
+const PACKAGE_DEPTH: usize = 5;
 /// The maximum size of a CLI configuration file.
 const CONFIGURATION_MAX: u64 = 1 << 20;
 
@@ -37,6 +43,9 @@ pub struct CacheLock {
     /// The locked directory, or `None` if it cannot be locked.
     _directory: Option<File>,
     _queue: OwnedMutexGuard<()>,
+    path: PathBuf,
+    /// The packages that the cache had when it was locked, or `None` if they could not be listed.
+    packages: Option<BTreeSet<String>>,
     /// The variable that `init` needs, unless the operator has set it.
     pub variable: Option<(&'static str, &'static str)>,
 }
@@ -48,13 +57,53 @@ impl Caches {
         let env = env.to_vec();
         let open_cache = move || cache_directory(&env).map(|path| (File::open(&path).ok(), path));
         let (directory, path) = runtime::spawn_blocking(open_cache).await.ok()??;
-        let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default());
+        let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default());
         let queue = queue.lock_owned().await;
         while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Some(CacheLock { _directory: directory, _queue: queue, variable })
+        let cache = path.clone();
+        let packages = runtime::spawn_blocking(move || packages(&cache).ok()).await.ok().flatten();
+        Some(CacheLock { _directory: directory, _queue: queue, path, packages, variable })
     }
+}
+
+impl CacheLock {
+    /// Removes the packages that an `init` with this output added, and releases the cache. Blocks on disk I/O.
+    pub fn remove_new_packages(self, stdout: &str) -> io::Result<()> {
+        let Some(old_packages) = &self.packages else { return Ok(()) };
+        // A Terraform that an operator runs takes no lock, and may have added others meanwhile.
+        for package in packages(&self.path)?.difference(old_packages).filter(|package| has_installed(stdout, package)) {
+            releases::remove_path(&Directory::open_following_symlink(&self.path)?, package)?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether `init` began to install this package, as in `- Installing hashicorp/null v3.3.0...`.
+fn has_installed(stdout: &str, package: &str) -> bool {
+    let [_host, namespace, name, version, _platform] = package.split('/').collect::<Vec<_>>()[..] else { return false };
+    let release = format!("{namespace}/{name} v{version}");
+    let mut suffixes =
+        stdout.lines().filter_map(|line| Some(line.split_once("Installing ")?.1.split_once(&release)?.1));
+    suffixes.any(|suffix| suffix.starts_with("...") || suffix.starts_with(' '))
+}
+
+/// Lists a cache's packages, each as `<host>/<namespace>/<type>/<version>/<platform>`. Symlinks are not followed.
+fn packages(cache: &Path) -> io::Result<BTreeSet<String>> {
+    let mut paths = if cache.try_exists()? { vec![PathBuf::new()] } else { Vec::new() };
+    for _ in 0..PACKAGE_DEPTH {
+        for parent in std::mem::take(&mut paths) {
+            let entries = match std::fs::read_dir(cache.join(&parent)) {
+                // Such as `lost+found`. No `init` has added anything there.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+                entries => entries?.collect::<io::Result<Vec<_>>>()?,
+            };
+            let directories = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            paths.extend(directories.map(|entry| parent.join(entry.file_name())));
+        }
+    }
+    Ok(paths.iter().filter_map(|path| path.to_str()).map(str::to_owned).collect_set())
 }
 
 fn env_var<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
@@ -111,6 +160,27 @@ mod tests {
         drop(first);
         assert!(of_another_agent.init_lock(&a).await.is_some());
         assert!(caches.init_lock(&[]).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn only_the_packages_that_an_init_added_are_removed() {
+        let cache = tempfile::tempdir().unwrap();
+        let add = |package: &str| {
+            let file = cache.path().join("example.com/acme").join(package).join("terraform-provider");
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(&file, "").unwrap();
+            file
+        };
+        let old = add("dns/1.0.0/linux_amd64");
+        let env = env(&[(CACHE_DIR_VARIABLE, cache.path().to_str().unwrap())]);
+        let lock = Caches::default().init_lock(&env).await.unwrap();
+        let new = ["dns/1.0.0/linux_arm64", "dns/1.1.0/linux_amd64", "lb/1.0.0/linux_amd64"].map(add);
+        let foreign = add("lb/1.0/linux_amd64");
+        let stdout = "- Installing example.com/acme/dns v1.0.0...\n- Installing example.com/acme/dns v1.1.0...\n\
+                      - Installing example.com/acme/lb v1.0.0 to the shared cache directory...\n";
+        lock.remove_new_packages(stdout).unwrap();
+        assert!(old.exists() && foreign.exists());
+        assert!(new.iter().all(|file| !file.parent().unwrap().exists()));
     }
 
     #[test]

@@ -116,6 +116,30 @@ fn a_new_task_does_not_write_a_cached_provider_again() {
 }
 
 #[test]
+fn a_failed_download_leaves_no_provider_in_the_cache() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, cache) = (sandbox.path().join("mirror"), sandbox.path().join("cache"));
+    let provider = Path::new("registry.terraform.io/hashicorp/null");
+    add_packed_release(&mirror, "3.3.0");
+    fs::create_dir(&cache).unwrap();
+    install_from(&mut sandbox, &mirror, &format!("plugin_cache_dir = {}\n", json!(cache)));
+    sandbox.module("null", &module("null", ""));
+    // Terraform notices the damage only after it has written the file.
+    let archive = mirror.join(provider).join("terraform-provider-null_3.3.0_linux_amd64.zip");
+    let mut bytes = fs::read(&archive).unwrap();
+    bytes[1000..100_000].fill(0);
+    fs::write(&archive, bytes).unwrap();
+    let (code, log) = sandbox.start(&task("edge", "null", SERVICES), &["-once"]);
+    assert!(code != 0 && log.contains("checksum error"), "{log}");
+    assert!(!cache.join(provider).join("3.3.0/linux_amd64").exists());
+
+    add_packed_release(&mirror, "3.3.0");
+    let (code, log) = sandbox.start(&task("edge", "null", SERVICES), &["-once"]);
+    assert_eq!(code, 0, "{log}");
+}
+
+#[test]
 fn a_provider_keeps_its_version_until_the_constraint_is_raised() {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);

@@ -29,6 +29,8 @@ use super::state::record::StateRecord;
 use super::state::{lost, push};
 use super::terraform_tools::TerraformTools;
 
+/// How much of the output of `init` is searched for the providers that it installed.
+const INIT_OUTPUT_MAX: usize = 1 << 20;
 /// Maximum size of a JSON plan that is held in memory in full, and that the guardian can pipe to a policy program.
 const JSON_MAX: usize = 7 << 20;
 /// The file in the task directory from which a policy program reads a plan that is too large to pipe.
@@ -386,6 +388,7 @@ impl WorkingDir<'_> {
             OutputListener::new(task, kind, has_json_events, self.terraform.settings().log && !is_data, self.progress);
         let mut listener = listener.with_mask(run.mask().clone()).with_collector(&run.resources);
         let plan = listener.subscribe_to_plan();
+        let mut init_stdout = Vec::new();
         let execution = async {
             let result = if is_data {
                 self.capture_output(spawn, kind == StepKind::ShowPlan, output).await
@@ -396,6 +399,9 @@ impl WorkingDir<'_> {
                     _ => OutputKind::Text,
                 };
                 run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| {
+                    if init_lock.is_some() && stream == Stream::Stdout && init_stdout.len() < INIT_OUTPUT_MAX {
+                        init_stdout.extend_from_slice(bytes);
+                    }
                     listener.handle(stream, bytes, lost_bytes);
                 })
                 .await
@@ -412,7 +418,19 @@ impl WorkingDir<'_> {
             lost::record_end(self, effects, &result);
             push::end_apply(self, &result).await;
         }
-        drop(init_lock);
+        let has_succeeded = result.as_ref().is_ok_and(|process| process.exit == Exit::Code(0));
+        if let Some(lock) = init_lock.filter(|_| !has_succeeded)
+            && let Err(error) = blocking(move || {
+                lock.remove_new_packages(&String::from_utf8_lossy(&init_stdout)).map_err(|error| error.to_string())
+            })
+            .await
+        {
+            warn!(
+                task = task.as_str(),
+                reason = error.message(),
+                "failed to remove a failed init's packages from the plugin cache"
+            );
+        }
         if is_lasting_init && !matches!(result, Err(AttemptError::GuardianLost(_))) {
             self.flush_init(durable::finish_init).await?;
         } else if kind.writes_state() {

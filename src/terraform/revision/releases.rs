@@ -43,8 +43,13 @@ pub fn installed(dir: &Path, cli: &TerraformCli) -> Releases {
 
 /// Removes one of the [`installed`] releases.
 pub fn remove(dir: &Path, cli: &TerraformCli, release: &str) -> io::Result<()> {
-    let (parent, version) = tree::open_parent(open(dir, cli)?.as_fd(), release.as_bytes())?;
-    tree::remove(parent, &version.to_string_lossy())
+    remove_path(&open(dir, cli)?, release)
+}
+
+/// Removes a release or one of its packages from a directory that has the layout of an unpacked mirror.
+pub(crate) fn remove_path(mirror: &Directory, path: &str) -> io::Result<()> {
+    let (parent, name) = tree::open_parent(mirror.as_fd(), path.as_bytes())?;
+    tree::remove(parent, &name.to_string_lossy())
 }
 
 /// Opens the directory that `init` installs providers in.
