@@ -290,11 +290,6 @@ fn use_local(dir: &Path, argument: &str, path: &str, run: &str) -> Result<(), Di
     directory.replace(OVERRIDE_FILE, backend_text(&local_backend).as_bytes()).map(|_| ())
 }
 
-/// Removes the temporary state file, because it contains secrets.
-pub fn remove_state(dir: &Path) -> Result<(), DirectoryError> {
-    Directory::open(dir)?.remove(PREVIOUS_STATE_FILE).map(|_| ())
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
