@@ -26,7 +26,7 @@ function taskTable(instance, tasks) {
 
 const matchView = ({ id, service, source }) => [
   h("h3", {}, [service ? `${id} of ${service}` : id, source?.address, source?.node, source?.datacenter].filter(Boolean).join(", ")),
-  source?.reasons.map((reason) => h("p", { class: "quote" }, reason)),
+  source?.reasons.map((reason) => h("p", { class: source.status === "passing" ? "hint" : "quote" }, reason)),
 ];
 
 /** Says what was searched, and why the search may have missed the instance. */
