@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use test_support::{ApiSite, until};
+use test_support::{ApiSite, until, wait_for};
 
 use crate::browser::Browser;
 use crate::site::{fits, page, task};
@@ -101,14 +101,14 @@ fn a_new_instance_is_followed_through_the_graph() {
     for (route, says, file, height) in [
         ("overview", "Review plan", "ui.png", 900),
         ("tasks/balancer", "Plan: 1 to add", "ui-task.png", 1500),
-        ("network?instance=web-7", "Instance web-7", "ui-network.png", 800),
+        ("network?instance=web-7", "Instance web-7", "ui-network.png", 920),
     ] {
         browser.go(&page(&site, 0, route));
         browser.wait_for(says);
         // The manual's screenshots.
         if let Some(dir) = std::env::var_os("SCREENSHOTS") {
             browser.resize(1200, height);
-            fs::write(Path::new(&dir).join(file), browser.screenshot()).unwrap();
+            fs::write(Path::new(&dir).join(file), screenshot_without(&browser, site.dir.path())).unwrap();
         }
     }
     approve();
@@ -119,6 +119,20 @@ fn a_new_instance_is_followed_through_the_graph() {
     browser.click("g[aria-label^='task dns']");
     browser.wait_for("Task dns");
     assert_eq!(browser.errors(), Vec::<String>::new());
+}
+
+/// Takes a screenshot in which `/etc/quorate` replaces the test's directory. A refresh can bring the directory back.
+fn screenshot_without(browser: &Browser, dir: &Path) -> Vec<u8> {
+    let replace = format!(
+        "const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT); \
+         while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll({}, '/etc/quorate')",
+        json!(dir)
+    );
+    wait_for("a screenshot without the test's directory", || {
+        browser.run(&replace);
+        let image = browser.screenshot();
+        (!browser.text().contains(dir.to_str().unwrap())).then_some(image)
+    })
 }
 
 /// Waits until the graph has a box with this color and description.
