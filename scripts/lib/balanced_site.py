@@ -68,6 +68,12 @@ resource "terraform_data" "servers" {
 poll = partial(until, pause=0.2, limit=120)
 
 
+def create_switch() -> None:
+    """Creates the bridge that connects the machines to each other, and to this namespace at HUB."""
+    run("ip", "link", "add", "site", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+    run("ip", "addr", "add", f"{HUB}/24", "dev", "site")
+
+
 class Machine:
     """The network namespace of one agent, its guardian and its runs."""
 
@@ -143,8 +149,7 @@ class Site:
     def __init__(self, work: Path, machines: int = 3, apply_seconds: int = 2) -> None:
         self.work = work
         self.instances: set[str] = set()
-        run("ip", "link", "add", "site", "address", "02:00:00:00:00:01", "up", "type", "bridge")
-        run("ip", "addr", "add", f"{HUB}/24", "dev", "site")
+        create_switch()
         self.machines = {name: Machine(work, name) for name in MACHINES[:machines]}
         apply = APPLY.replace("STEPS", str(apply_seconds * 5))
         (work / "module").mkdir()

@@ -1,0 +1,1 @@
+"""The failover comparison of scripts/bench/kills --peers."""
