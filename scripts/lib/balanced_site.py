@@ -173,14 +173,14 @@ class Site:
         return task | ({"grace": grace} if grace else {})
 
     def start_agents(self, task: dict[str, Any], profile: str, executors: str, more: Block | None = None) -> None:
-        """A single machine runs without a cluster. `more` has further blocks, which may include tasks."""
+        """A single machine runs without a cluster. `more` has further blocks."""
         seeds = [f"{machine.address}:8559" for machine in self.machines.values()]
         key, more = run("quorate", "keygen").strip(), more or {}
         config = more | {
             "insecure": True,
             "buffer_period": {"enabled": False},
             "consul": {"address": f"{HUB}:8500", "service_registration": {"enabled": False}},
-            "task": [task | {"name": TASK, "condition": {"services": {"names": ["web"]}}}, *more.get("task", [])],
+            "task": [task | {"name": TASK, "condition": {"services": {"names": ["web"]}}}],
         }
         for machine, seed in zip(self.machines.values(), seeds, strict=True):
             cluster = membership(seed, seeds, {"executors": executors}, profile=profile, encrypt=key)
@@ -203,9 +203,9 @@ class Site:
         is_in_sync = task.get("sync", {}).get("state") == "in-sync"
         return is_in_sync and task["activity"]["state"] == "idle" and self.is_device_right()
 
-    def register(self, instance: str, meta: dict[str, str] | None = None) -> Response:
+    def register(self, instance: str) -> Response:
         self.instances.add(instance)
-        service = {"Service": "web", "ID": instance, "Meta": meta}
+        service = {"Service": "web", "ID": instance}
         return consul("register", {"Node": instance, "Address": HUB, "Service": service})
 
     def deregister(self, instance: str) -> Response:

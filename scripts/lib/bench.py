@@ -1,12 +1,10 @@
 """The agents, Consul servers and probes that the load benchmarks share. Everything runs on the loopback."""
 
-import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,6 @@ from .harness import (
     Agent,
     Block,
     Server,
-    attempt,
     find_leader,
     free_address,
     hcl,
@@ -85,23 +82,6 @@ class Site(ExitStack):
         bind = self.seeds[number] if number < 3 else free_address()
         return self.agent(f"n{number:03}", hcl(membership(bind, self.seeds, cluster, encrypt=self.key)) + text)
 
-    def serf(self, count: int) -> list[Server]:
-        """A converged Serf cluster. Its gossip is encrypted, as ours is."""
-        key = subprocess.check_output(["serf", "keygen"], text=True).strip()
-        binds = [free_address() for _ in range(count)]
-        shared = [f"-encrypt={key}", "-retry-interval=1s", *(f"-retry-join={seed}" for seed in binds[:3])]
-        agents = []
-        for number, bind in enumerate(binds):
-            name, address = f"serf{number:03}", free_address()
-            words = ["serf", "agent", f"-node={name}", f"-bind={bind}", f"-rpc-addr={address}", *shared]
-            agents.append(self.server(name, words, address))
-
-        def knows_all(agent: Server) -> bool:
-            return len(set(re.findall(r"EventMemberJoin: (\S+)", agent.log.read_text()))) == count
-
-        until("Serf membership converges", lambda: all(map(knows_all, agents)), 1)
-        return agents
-
     def founders(self, text: str = "", cluster: Block | None = None) -> list[Agent]:
         agents = [self.member(number, text, cluster) for number in range(3)]
 
@@ -127,23 +107,6 @@ def consul_settings(consul: Server, **more: object) -> str:
     """The configuration of an agent that watches this Consul and applies changes immediately."""
     block = {"address": consul.address, "service_registration": {"enabled": False}} | more
     return hcl({"consul": block, "buffer_period": {"enabled": False}})
-
-
-def await_applied(agent: Agent, files: list[str], count: int, pause: float) -> None:
-    """Waits until the tasks have written this instance count to the files, and are idle and in sync."""
-
-    def is_settled() -> bool:
-        agent.check_running()
-        if any((agent.home / file).read_text().strip() != str(count) for file in files):
-            return False
-        has_answered, text = attempt(*agent.command("task list", "-json"))
-        return has_answered and all(
-            it["sync"]["state"] == "in-sync" and it["activity"]["state"] != "running"
-            for it in json.loads(text)["tasks"]
-        )
-
-    time.sleep(pause)
-    until(f"the tasks apply {count} instances", is_settled, pause)
 
 
 def wrk(server: Server, path: str, seconds: int = 4) -> tuple[float, str]:

@@ -1,9 +1,9 @@
-"""The cgroup of one simulated machine, which limits its processes and counts their CPU time."""
+"""The cgroup of one simulated machine, which contains its processes."""
 
 import os
 from pathlib import Path
 
-from .harness import fail, until
+from .harness import until
 
 ROOT = Path("/sys/fs/cgroup")
 
@@ -43,10 +43,3 @@ class Cgroup:
         """A command that runs its arguments in this cgroup."""
         enter = ["sh", "-c", 'echo 0 >"$0/cgroup.procs" && exec "$@"']
         return [word for folder in self.folders for word in [*enter, str(folder)]]
-
-    def file(self, name: str) -> Path:
-        found = [folder / name for folder in self.folders if (folder / name).exists()]
-        return found[0] if found else fail(f"this machine's cgroups have no {name}")
-
-    def forbid_new_processes(self) -> None:
-        self.file("pids.max").write_text("0")

@@ -1,4 +1,4 @@
-"""A small ext4 file system on a loop device, which can hang, fill up or turn read-only."""
+"""A small ext4 file system on a loop device, which can hang or fill up."""
 
 import errno
 import os
@@ -48,9 +48,3 @@ class LoopDisk:
                     raise
         if os.statvfs(self.path).f_bavail > 16:
             fail(f"{self.path} is not full")
-
-    def make_read_only(self) -> None:
-        """Aborts the journal, as an I/O error does. A plain remount fails while files are open for writing."""
-        _, output = attempt("mount", "-o", "remount,abort", self.verified_path())
-        if attempt("touch", self.path / "probe")[0]:
-            fail(f"{self.path} is still writable: {output}")

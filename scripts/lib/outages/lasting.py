@@ -15,6 +15,9 @@ from .faults import DISK, FAULTS, Fault
 
 # The seconds that a cluster gets to report a fault before its failure tolerance is read.
 REPORT_DELAY = 45
+CHANGES = 3
+# The seconds between the starts of two changes.
+CHANGE_PERIOD = 20
 
 
 class Cell(NamedTuple):
@@ -55,17 +58,15 @@ class Trial:
     """A healthy site, and the machine that gets the fault. The follower is a2, which would be the next leader."""
 
     def __init__(self, fault: Fault, role: str, options: argparse.Namespace, work: Path) -> None:
-        self.fault, self.limit = fault, options.limit + fault.timeout
-        self.site = site = Site(work, 1 if role == "single" else 3, fault.apply_seconds)
+        self.limit = options.limit
+        self.site = site = Site(work, 1 if role == "single" else 3)
         self.victim = site.machines["a2" if role == "follower" else "a1"]
         self.others = [machine for machine in site.machines.values() if machine is not self.victim]
         self.notes: list[str] = []
-        task = site.task(fault.task or options.task, options.grace)
+        task = site.task(options.task, options.grace)
         more: Block = {}
         if fault.disk:
-            self.victim.settings[fault.disk] = str(work / DISK / fault.disk)
-        if fault.is_busy:
-            more["task"] = [{"name": "tick", "command": ["true"], "condition": {"schedule": {"cron": "* * * * * * *"}}}]
+            self.victim.settings["data_dir"] = str(work / DISK / "data")
         if fault.checks_device:
             task["targets"], more["target"] = ["haproxy"], {"haproxy": device_target(work)}
             self.notes += [] if more["target"]["haproxy"] else ["no `check`"]
@@ -74,22 +75,20 @@ class Trial:
 
     def apply_change(self, instance: str, period: float = 0) -> float | None:
         """Adds or removes an instance, and samples the device for at least `period`. Returns how long it was wrong."""
-        site, action = self.site, self.fault.during_apply
-        began, applies, right_after = time.monotonic(), site.applies(), None
+        site = self.site
+        began = time.monotonic()
+        right_after = None
         (site.deregister if instance in site.instances else site.register)(instance)
         while (elapsed := time.monotonic() - began) < (self.limit if right_after is None else period):
             right_after = (right_after or elapsed) if site.is_device_right() else None
-            if action and site.applies() != applies:
-                action(site, self.victim)
-                action = None
             time.sleep(0.1)
         return right_after
 
     def longest_wrong_time(self) -> float | None:
         """Applies several changes, because leadership may return to the sick machine."""
         longest = 0.0
-        for _ in range(self.fault.changes):
-            if (wrong := self.apply_change("web-1", self.fault.period)) is None:
+        for _ in range(CHANGES):
+            if (wrong := self.apply_change("web-1", CHANGE_PERIOD)) is None:
                 return None
             longest = max(longest, wrong)
         return longest
@@ -114,11 +113,10 @@ def measure(cell: Cell, options: argparse.Namespace, work: Path) -> Result:
     fault = FAULTS[cell.fault]
     trial = Trial(fault, cell.role, options, work)
     interrupted_before = interrupted_runs(trial.site) or set()
-    if fault.start:
-        fault.start(trial.site, trial.victim)
+    fault.start(trial.site, trial.victim)
     report_due, tolerance, survived = time.monotonic() + REPORT_DELAY, None, None
     # A write would reveal a follower's broken disk, so the cluster first has to notice it while idle.
-    stays_idle = cell.role == "follower" and fault.disk == "data_dir" and fault.start
+    stays_idle = cell.role == "follower" and fault.disk
     idle_tolerance = trial.reported_tolerance(report_due) if stays_idle else 0
     wrong = trial.longest_wrong_time()
     runs = interrupted_runs(trial.site)
@@ -160,7 +158,7 @@ def summary(trials: list[Result | None]) -> str:
 
 def print_table(results: dict[Cell, list[Result | None]], options: argparse.Namespace) -> None:
     print("The longest time for which HAProxy was wrong after a change, including the apply (median of the trials).")
-    print(f'"Never right": not within {options.limit:g} s, plus the timeout of a watch.')
+    print(f'"Never right": not within {options.limit:g} s.')
     print("The reported failure tolerance is verified by powering off a good machine.\n")
     print("| fault | machine | HAProxy wrong | interrupted | tolerance | single agent: wrong | interrupted |")
     print("|---" * 7 + "|")

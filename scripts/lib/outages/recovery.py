@@ -13,10 +13,10 @@ from .transient import DeviceWatch
 class Result(NamedTuple):
     # The seconds until the device stayed in sync. None: it was still wrong at the limit.
     delay: float | None
-    # The seconds until the next apply started. None: it did not, or the site does not record its applies.
+    # The seconds until the next apply started. None: it did not.
     start: float | None
-    # How often the fault's `counted` event happened.
-    events: int | None = None
+    # The applies that failed during an outage.
+    attempts: int | None = None
 
 
 class Trial(NamedTuple):
@@ -28,27 +28,23 @@ class Trial(NamedTuple):
     # The seconds to wait for the device.
     limit: float
 
-    def site(self, machines: int) -> Site:
+    def start(self, settings: Block) -> Site:
+        """Starts the agents, and waits for the first apply. `settings` are added to the task."""
         # A refused connection fails an apply at once, so slow applies must not stretch a run's attempts over the outage.
-        site = Site(self.work, machines, apply_seconds=0)
+        site = Site(self.work, apply_seconds=0)
         # With `..`, the module might read files outside of itself, so a drift check would not count its `timestamp()`.
         (self.work / "module/main.tf").write_text(MODULE.replace("$HOME/..", str(self.work)))
-        return site
-
-    def launch(self, site: Site, settings: Block, more: Block, check_port: int = HAPROXY_PORT) -> None:
-        """Starts the agents. `settings` are added to the task, and `more` to the configuration."""
         task = site.task(self.kind, self.options.grace) | settings
+        more: Block = {}
         if self.has_check:
-            task, more = task | {"targets": ["device"]}, more | {"target": {"device": {"check": f"{HUB}:{check_port}"}}}
+            task["targets"] = ["device"]
+            more["target"] = {"device": {"check": f"{HUB}:{HAPROXY_PORT}"}}
         for machine in site.machines.values():
             # A site otherwise disables the buffer period.
             machine.settings["buffer_period"] = {}
         site.start_agents(task, self.options.profile, "leader", more)
-
-    def start(self, site: Site, settings: Block, more: Block, check_port: int = HAPROXY_PORT) -> None:
-        """Starts the agents, and waits for the first apply."""
-        self.launch(site, settings, more, check_port)
         poll("the site is healthy", site.is_healthy)
+        return site
 
     def await_device(self, site: Site) -> Result:
         """Measures from now until the device stays in sync."""
