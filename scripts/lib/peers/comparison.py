@@ -5,7 +5,7 @@ The time runs from the fault until the successor starts a command. `killed` send
 namespaces, and injects the fault at a random moment of the renewal period. A fourth machine runs the Consul or etcd
 server, and never fails.
 
-Needs root, cgroups and iproute2. Fetches Consul, etcd and keepalived. Ten rounds take about seven minutes.
+Needs root, cgroups and iproute2. Fetches Consul, etcd and keepalived. Ten rounds take about six minutes.
 """
 
 import argparse
