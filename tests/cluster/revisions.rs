@@ -325,6 +325,7 @@ fn no_retry_of_a_rejected_revision_stops_a_task_that_keeps_instances() {
     let wait_added = |id: &str| {
         list(&[id]);
         eventually(&format!("{id} is added"), || made(&site).iter().any(|key| key == id));
+        eventually("the run has ended", || task(&site, 2)["activity"]["state"] == "waiting");
     };
     let succeeds = |words: &[&str]| assert!(site.command(2, words).status.success(), "{words:?}");
     let failures = || {

@@ -270,9 +270,7 @@ fn an_old_warning_offers_no_dismissal_while_the_state_is_pushed() {
     let mut net = Fixture::new(agents(1), MODULE, &format!("driver \"terraform\" {{\n {block}\n}}"), "");
     net.start_apply();
     net.kill_terraform();
-    net.wait_task(0, "the apply is lost", |task| {
-        task["holds"][0]["reason"] == "lost-apply" && task["activity"]["state"] != "running"
-    });
+    net.wait_task(0, "the apply is lost", |task| task["holds"][0]["reason"] == "lost-apply");
     let screens = || {
         let output = |command: &str| net.0.command(0, &command.split(' ').collect::<Vec<_>>());
         let shown =
@@ -280,8 +278,8 @@ fn an_old_warning_offers_no_dismissal_while_the_state_is_pushed() {
         shown.into_iter().chain([net.0[0].get("/v1/attention").unwrap().body])
     };
     backend.lock().unwrap().is_denied = true;
-    net.open_gate();
     net.run(0, "task retry net");
+    net.open_gate();
     let task = net.wait_task(0, "the leader pushes the state", |task| task["next"]["action"] == "push-state");
     assert_eq!(task["holds"][0]["command"], "quorate state dismiss net");
     for shown in screens() {
