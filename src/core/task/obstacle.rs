@@ -127,25 +127,25 @@ struct Row {
 /// A property of some kinds of obstacle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tag {
-    /// It concerns only a change to the task, so the current revision keeps running.
+    /// The obstacle concerns only a change to the task, so the current revision keeps running.
     AboutEdit,
-    /// It is the task's activity even if no run is due.
+    /// The obstacle is shown as the task's activity even if no run is due.
     AlwaysShown,
-    /// Its command, if it has one, requests a run: `task retry`, or `task run` for a guard.
+    /// The obstacle's command, if it has one, requests a run: `task retry`, or `task run` for a guard.
     AsksForRun,
-    /// Its step replaces the advice to override a guard, because an override does not resolve it.
+    /// The obstacle's next step replaces the advice to override a guard, because an override does not resolve it.
     BeforeOverride,
-    /// It results from, or waits for, an operator's decision, so it is not a fault.
+    /// The obstacle results from, or waits for, an operator's decision, so it is not a fault.
     Decision,
     /// A caller stops waiting for its run if an operator must act. Other kinds are intended, or tend to clear.
     EndsWait,
-    /// An operator must upgrade an agent or change its files, although it may have no command.
+    /// An operator must upgrade an agent or change its files, even if the obstacle has no command.
     NeedsChange,
-    /// It keeps the task out of sync while its runs continue.
+    /// The obstacle keeps the task out of sync while its runs continue.
     Partial,
     /// The leader refuses the run that another obstacle asks for.
     RefusesRuns,
-    /// Its time is that of the next retry.
+    /// The obstacle's time is that of the next retry.
     Retried,
 }
 
