@@ -33,6 +33,8 @@ PREFIX = "quorate-upgrade-"
 NEVER = "0 0 0 1 1 * 2099"
 #: Below the ports of the other tests (tests/support/ports.rs).
 FIRST_PORT = 11_500
+#: The lowest cluster version that an agent runs at.
+LOWEST_VERSION = 11
 #: Seconds. Only a failure waits that long.
 PATIENCE = 120
 
@@ -40,6 +42,11 @@ PATIENCE = 120
 def until(what: str, probe: Callable[[], T | None]) -> T:
     """Waits until the probe gives a true value, and returns it."""
     return harness.until(what, probe, limit=PATIENCE, ignore=())
+
+
+def require(holds: object, what: str) -> None:
+    if not holds:
+        raise CheckError(f"not true: {what}")
 
 
 def new_key() -> str:
@@ -121,6 +128,7 @@ high_availability {{
       encrypt_file = "../gossip.key"
       profile      = "calm"
       settle       = "1h"
+      leadership   = "{site.leadership}"
       timing {{
         suspect_to_down = "4s"
         grant           = "4s"
@@ -178,6 +186,11 @@ high_availability {{
             raise CheckError(f"token bootstrap: {done.stderr}")
         self.site.token = json.loads(done.stdout)["secret"]
 
+    def cluster_version(self) -> dict[str, Any]:
+        """The cluster version as this agent knows it, the newest one that it supports, and the agents that are older."""
+        found: dict[str, Any] = self.get("/v1/cluster")["details"]["cluster_version"]
+        return found
+
     def events(self, task: str) -> list[dict[str, Any]]:
         """The newest five."""
         events: list[dict[str, Any]] = self.get(f"/v1/status/tasks/{task}?include=events")[task].get("events") or []
@@ -189,15 +202,14 @@ high_availability {{
         self.expect("POST", f"/v1/tasks/{task}/run")
         return until(f"a run of {task}", lambda: next((it for it in self.events(task) if it["id"] not in known), None))
 
+    def alive_members(self) -> set[str]:
+        return {member["id"] for member in self.get("/v1/cluster")["members"] if member["state"] == "alive"}
+
     def wait_for_members(self) -> None:
-        """Waits until this agent sees all agents alive. They can be ready before that."""
-
-        def sees_all() -> bool:
-            alive = {member["id"] for member in self.get("/v1/cluster")["members"] if member["state"] == "alive"}
-            return all(agent.id in alive for agent in self.site.agents)
-
+        """Waits until this agent sees all running agents alive. They can be ready before that."""
+        running = {agent.id for agent in self.site.running()}
         if len(self.site.agents) > 1:
-            until(f"{self.id} to see all members", sees_all)
+            until(f"{self.id} to see all members", lambda: running <= self.alive_members())
 
     def wait_for_rest(self, but: str = "") -> None:
         """Waits until no task runs or is about to."""
@@ -219,6 +231,7 @@ class Site:
         #: Text for the files of all agents: at the top level, and in the block `cluster`.
         self.configuration = ""
         self.in_cluster = ""
+        self.leadership = "quorum"
         self.token = ""
         self.agents = [Agent(self, number) for number in range(1, size + 1)]
         self.write_key("gossip.key")
@@ -241,10 +254,10 @@ class Site:
     def running(self) -> list[Agent]:
         return [agent for agent in self.agents if agent.server]
 
-    def start(self, program: Path) -> Agent:
+    def start(self, program: Path, flags: tuple[str, ...] = ()) -> Agent:
         """Starts all agents, and returns the leader."""
         for agent in self.agents:
-            agent.start(program)
+            agent.start(program, flags=flags)
         return self.leader()
 
     def stop(self) -> None:
@@ -256,13 +269,20 @@ class Site:
     def leader(self) -> Agent:
         """Waits until all running agents are ready and one of them leads."""
 
+        def sees_all(agent: Agent) -> bool:
+            return {other.id for other in self.running()} <= agent.alive_members()
+
         def found() -> Agent | None:
             for agent in self.running():
                 if agent.server:
                     agent.server.check_running()
                 if not (agent.request("GET", "/readyz").ok and agent.request("GET", "/v1/status").ok):
                     return None
-            return next((agent for agent in self.running() if agent.request("GET", "/leader").ok), None)
+            leaders = [agent for agent in self.running() if agent.request("GET", "/leader").ok]
+            # Without a quorum, each agent leads until it meets the others.
+            if len(leaders) != 1 or (self.leadership == "alive" and not all(map(sees_all, self.running()))):
+                return None
+            return leaders[0]
 
         return until("a leader", found)
 

@@ -1,9 +1,14 @@
-"""A real Consul with ACLs and a real Vault, on the address of a site. The variables CONSUL and VAULT name the programs."""
+"""A real Consul with ACLs, a real Vault and a Terraform state backend, on the address of a site.
+
+The variables CONSUL and VAULT name the programs.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from agents import FIRST_PORT, Site, harness, until
@@ -52,3 +57,27 @@ def start_vault(site: Site) -> Server:
     port = FIRST_PORT + 110
     flags = ["-dev", "-dev-no-store-token", f"-dev-root-token-id={ROOT}", f"-dev-listen-address={site.host}:{port}"]
     return Server(site, "vault", port, ["server", *flags])
+
+
+def serve_states(site: Site) -> str:
+    """Serves Terraform's HTTP backend until this process exits, and returns the configuration that uses it."""
+    states: dict[str, bytes] = {}
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            state = states.get(self.path, b"")
+            self.send_response(200 if state else 404)
+            self.end_headers()
+            self.wfile.write(state)
+
+        def do_POST(self) -> None:
+            states[self.path] = self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(200)
+            self.end_headers()
+
+        def log_message(self, format: str, *args: Any) -> None:
+            pass
+
+    port = FIRST_PORT + 120
+    threading.Thread(target=ThreadingHTTPServer((site.host, port), Handler).serve_forever, daemon=True).start()
+    return f'driver "terraform" {{ backend "http" {{ address = "http://{site.host}:{port}/{{task}}" }} }}\n'

@@ -1,7 +1,7 @@
 """Checks snapshots with what the ordinary tests cannot afford.
 
-snapshots.py releases PROGRAM        restores each data directory that a release wrote, and compares what the API shows
-snapshots.py large PROGRAM [MIB]     saves and restores 1024 MiB through a follower; prints times and memory
+snapshots.py releases PROGRAM [NAME...]   restores each data directory that a release wrote, and compares what the API shows
+snapshots.py large PROGRAM [MIB]          saves and restores 1024 MiB through a follower; prints times and memory
 """
 
 from __future__ import annotations
@@ -13,14 +13,13 @@ import random
 import resource
 import shutil
 import sys
-import tarfile
 import time
 from pathlib import Path
 from typing import Any
 
 import agents
-from agents import Agent, CheckError, Site, terraform_state
-from stored import ARCHIVES, differences, link_module, pretend_terraform, shown
+from agents import Agent, CheckError, Site, require, terraform_state
+from stored import differences, find_archives, holds, shown, unpacked
 
 #: The size of each version of a state in the large check.
 STATE_MIB = 8
@@ -47,19 +46,15 @@ def found_again(site: Site, program: Path) -> Agent:
 
 
 def restore_release(program: Path, archive: Path) -> None:
-    with tarfile.open(archive) as packed:
-        about = json.load(packed.extractfile("site.json") or sys.exit(f"{archive} has no site.json"))
-    with Site(about["agents"]) as site:
-        shutil.unpack_archive(archive, site.dir)
-        site.configuration, site.in_cluster = about["configuration"], about["cluster"]
-        link_module(site)
-        pretend_terraform(site, about["terraform"])
+    with unpacked(archive) as (site, about):
         survivor, saved = site.agents[-1], str(site.dir / "saved")
         survivor.program = program
         before = files(survivor.dir)
         snapshot(survivor, "save", "-data-dir", "data", saved)
         if files(survivor.dir) != before:
             raise CheckError("the directory has changed")
+        # A restore needs a quorum, and the new cluster has no tokens yet.
+        site.leadership, site.token = "quorum", ""
         for agent in site.agents:
             shutil.rmtree(agent.dir / "data")
             agent.start(program, flags=("-paused",))
@@ -68,9 +63,16 @@ def restore_release(program: Path, archive: Path) -> None:
         snapshot(survivor, "restore", "-auto-approve", *socket, saved)
         site.token = about["token"]
         stored = {path: answer for path, answer in about["answers"].items() if path != "/v1/keyring"}
-        if problems := list(differences(stored, shown(site.leader(), list(stored)), "GET")):
+        leader = site.leader()
+        leader.wait_for_members()
+        if problems := list(differences(stored, shown(leader, list(stored)), "GET")):
             raise CheckError("\n".join(problems))
-    print(f"ok: {archive.name}")
+        # A hold can also come from a follower's report of its files, or from the first run.
+        leader.expect("POST", "/v1/cluster/resume")
+        require(leader.run_task("often")["success"], "a new run succeeds")
+        leader.wait_for_rest()
+        require(not holds(leader), f"no task has a hold or a warning: {holds(leader)}")
+    print(f"ok: {archive.name}", flush=True)
 
 
 def peak_mib(agent: Agent) -> int:
@@ -88,8 +90,7 @@ def measured(site: Site, what: str, *words: str) -> None:
         f"{what}: {time.monotonic() - begun:.0f} s; MiB of ended processes and of each agent at most: {memory}",
         flush=True,
     )
-    messages = ("leadership lost", "this agent does not lead any more")  # Older releases log the second.
-    ends = [line for line in leader.log()[lines:] if line["message"] in messages]
+    ends = [line for line in leader.log()[lines:] if line["message"] == "leadership lost"]
     if len(ends) != (what == "restore") or any(line["reason"] != "a snapshot is restored" for line in ends):
         raise CheckError(f"the lease ended: {ends}")
     if max(memory) > MEMORY_MAX_MIB:
@@ -123,8 +124,8 @@ def large(program: Path, mib: int) -> None:
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["releases", given]:
-            for found in sorted(ARCHIVES.glob("*.tar.xz")):
+        case ["releases", given, *names]:
+            for found in find_archives(names):
                 restore_release(Path(given).resolve(), found)
         case ["large", given, *size]:
             large(Path(given).resolve(), int(size[0]) if size else 1024)
