@@ -103,7 +103,7 @@ def shown(agent: Agent, paths: list[str]) -> dict[str, Any]:
             return re.sub(rf"^/.*/{PREFIX}\w+|(?<=:\d\d\.\d{{6}})\d+", "", value)
         return value
 
-    answers = {}
+    answers: dict[str, Any] = {}
     for path in paths:
         answer = agent.expect("GET", path)
         if "?version=" in path or path.endswith("/log"):
@@ -222,8 +222,8 @@ class Recording:
             require(found == outcomes, f"the runs of {task} are {outcomes}: {runs}")
         require(not holds(leader), f"no task has a hold or a warning: {holds(leader)}")
         for agent in self.site.agents:
-            found = agent.cluster_version()
-            require(found["version"] == (self.pin or found["newest"]), f"{agent.id} has the intended version: {found}")
+            known = agent.cluster_version()
+            require(known["version"] == (self.pin or known["newest"]), f"{agent.id} has the intended version: {known}")
 
     def use_modules(self, leader: Agent) -> None:
         """Stores applies with their resources, manual Terraform runs, and a drift check that found a resource."""
