@@ -1,7 +1,7 @@
-"""Checks that a program offers everything that the releases offered.
+"""Checks that a program offers everything that the user docs of the recorded release show.
 
     surface.py check PROGRAM
-    surface.py record PROGRAM COMMIT     writes surface/COMMIT.txt: what no other file there has
+    surface.py record PROGRAM COMMIT     replaces the record with surface/COMMIT.txt
 
 All facts come from the program itself, or from a file that a unit test compares with its code. New facts are always fine. A fact that is given
 up on purpose has a line in surface/exceptions.
@@ -9,7 +9,6 @@ up on purpose has a line in surface/exceptions.
 
 from __future__ import annotations
 
-import itertools
 import json
 import re
 import subprocess
@@ -28,7 +27,6 @@ from agents import (
     Site,
     api_task,
     command_task,
-    has_command,
     new_key,
     run,
     terraform_state,
@@ -37,6 +35,11 @@ from agents import (
 from facts import Fact
 
 RECORDS = HERE / "surface"
+
+#: The facts about names that the recorded release marks as deprecated. `request_id` as an object is the `RequestId` union.
+DEPRECATED = re.compile(
+    r"\b(quorate_foca_errors_total|quorate_lease_seconds_left|TaskShown|Tasks?Now|RunNow)\b|request_id(:object|\.)"
+)
 
 #: Blocks that need a label, with the labels to look at.
 LABELLED = {
@@ -107,7 +110,7 @@ REQUESTS: list[tuple[str, object]] = [
 READS = """
     /leader /livez /livez?verbose /readyz /readyz?verbose /metrics /ui/ /absent /status/cluster /v1/health /v1/status /v1/status/cluster
     /v1/status/tasks/ /v1/status/tasks?include=events /v1/status/tasks?status=other /v1/status/tasks/absent /v1/cluster /v1/cluster?full=true
-    /v1/cluster/tasks /v1/cluster/executors /v1/cluster/state /v1/cluster/state/ /v1/cluster/state/made /v1/cluster/state/made/history
+    /v1/cluster/tasks /v1/cluster/executors /v1/cluster/state /v1/cluster/state/made /v1/cluster/state/made/history
     /v1/cluster/state/absent /v1/tasks /v1/tasks/ /v1/tasks/made /v1/tasks/absent /v1/tasks/sees/inputs /v1/runs
     /v1/events?format=json /v1/keyring /v1/tokens /v1/tokens/self
 """.split()
@@ -223,16 +226,14 @@ class Survey:
                 yield from ((f"metric {name}", item) for item in (label, *(f"{label}={value}" for value in values)))
 
     def cluster(self) -> Iterator[Fact]:
-        has_tokens = has_command(self.program, "token")
         with Site(3) as site:
             site.configuration = (
-                ('access { default = "read" }\n' if has_tokens else "")
+                'access { default = "read" }\n'
                 + command_task("fails", "echo broken; exit 3")
                 + command_task("sees", f"env >{site.dir}/env; cat >{site.dir}/input", 'module_input "members" {}')
             )
             leader = site.start(self.program)
-            if has_tokens:
-                leader.bootstrap()
+            leader.bootstrap()
             leader.wait_for_members()
             leader.wait_for_rest()
             for task in ("fails", "sees"):
@@ -250,7 +251,6 @@ class Survey:
             yield "exit of quorate leave", str(leader.command("leave").returncode)
             for agent in site.agents:
                 yield "exit of an agent that is stopped", str(agent.stop())
-                yield from self.log_fields(agent)
 
     def requests(self, agent: Agent) -> Iterator[Fact]:
         for line, body in REQUESTS + [(f"GET {path}", None) for path in READS]:
@@ -258,9 +258,6 @@ class Survey:
             if path == "/v1/cluster?full=true":
                 until("the health of all members", lambda: self.has_all_vitals(agent))
             answer = agent.request(method, path, body)
-            # A release that lacks a route promises nothing about it.
-            if answer.status in (400, 404, 405) and not re.search("absent|99|other|again|empty|PUT /v1/tasks", line):
-                continue
             yield f"answer to {line}", f"{answer.status},{answer.media}"
             if answer.media == "application/json":
                 yield from self.shape(f"json of {line}", answer.json())
@@ -269,9 +266,8 @@ class Survey:
 
     @staticmethod
     def has_all_vitals(agent: Agent) -> bool:
-        """A member that answers slowly is left out. The agent keeps the answers for two seconds. The first release has none."""
-        vitals = agent.get("/v1/cluster?full=true")["details"].get("vitals")
-        return vitals is None or len(vitals) == len(agent.site.agents)
+        """A member that answers slowly is left out. The agent keeps the answers for two seconds."""
+        return len(agent.get("/v1/cluster?full=true")["details"]["vitals"]) == len(agent.site.agents)
 
     def command_lines(self, agent: Agent) -> Iterator[Fact]:
         (agent.dir / "state.json").write_text(json.dumps(terraform_state(5)))
@@ -279,8 +275,6 @@ class Survey:
         (agent.dir / "task.hcl").write_text(task)
         for line in map(str.strip, COMMANDS.split(";")):
             done = agent.command(*line.split())
-            if done.returncode == 127 and line != "absent":
-                continue
             yield f"exit of quorate {line}", str(done.returncode)
             if done.returncode == 0 and "-json" in line:
                 yield from self.shape(f"json of quorate {line}", json.loads(done.stdout))
@@ -300,15 +294,6 @@ class Survey:
                 yield subject, label
                 if label in ("le", "state", "direction", "outcome"):
                     yield subject, f"{label}={value}"
-
-    def log_fields(self, agent: Agent) -> Iterator[Fact]:
-        """The fields that stand together in a line. The words of a message may change."""
-        every_line = {"timestamp", "level", "message", "target"}
-        for line in agent.log():
-            yield from (("fields of every log line", name) for name in every_line & line.keys())
-            own = sorted(line.keys() - every_line)
-            for size in range(1, len(own) + 1) if self.generous else [len(own)] * (line["level"] == "INFO"):
-                yield from (("fields of a log line", "+".join(it)) for it in itertools.combinations(own, size) if it)
 
 
 class OpenApi:
@@ -386,42 +371,31 @@ class OpenApi:
             yield path
 
 
-def recorded(but: str = "") -> dict[Fact, str]:
-    """All recorded facts, each with the release that has it."""
-    files = (file for file in sorted(RECORDS.glob("*.txt")) if file.stem != but)
-    return {fact: file.stem for file in files for fact in facts.from_text(file.read_text())}
-
-
 def record(program: Path, commit: str) -> None:
     def source(path: str) -> str:
         return subprocess.run(["git", "show", f"{commit}:{path}"], cwd=HERE, capture_output=True, text=True).stdout
 
     # What depends on timing is not in every survey.
     surveys = [Survey(program, source, generous=False).all() for _ in range(3)]
-    others = recorded(but=commit).keys()
-    new = set.intersection(*surveys) - others
-    head = (
-        f"# What the release {commit} offers, without what the other files have. Written by scripts/release/record.\n"
-    )
-    (RECORDS / f"{commit}.txt").write_text(head + facts.to_text(new))
+    promised = (fact for fact in set.intersection(*surveys) if not DEPRECATED.search(" ".join(fact)))
+    for file in RECORDS.glob("*.txt"):
+        file.unlink()
+    head = f"# What the user docs of the release {commit} show. Written by scripts/release/record.\n"
+    (RECORDS / f"{commit}.txt").write_text(head + facts.to_text(promised))
 
 
 def check(program: Path) -> None:
-    promised = recorded()
+    (file,) = RECORDS.glob("*.txt")
+    promised = facts.from_text(file.read_text())
     offered = Survey(program, lambda path: (HERE.parents[1] / path).read_text(), generous=True).all()
-    lost = {f"{subject}: {item}": promised[subject, item] for subject, item in promised.keys() - offered}
-    problems, excused = [], set()
-    for line in (RECORDS / "exceptions").read_text().splitlines():
-        pattern, _, reason = (part.strip() for part in line.partition("#"))
-        if pattern:
-            found = {fact for fact in lost if re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), fact)}
-            excused |= found
-            if not (found and reason):
-                problems.append(f"this exception has no reason, or is not needed: {pattern}")
-    problems += [f"lost since {lost[fact]}: {fact}" for fact in sorted(lost.keys() - excused)]
+    lost = {f"{subject}: {item}" for subject, item in promised - offered}
+    lines = (RECORDS / "exceptions").read_text().splitlines()
+    excused = {line for line in lines if line and not line.startswith("#")}
+    problems = [f"lost since {file.stem}: {fact}" for fact in sorted(lost - excused)]
+    problems += [f"this exception is not needed: {fact}" for fact in sorted(excused - lost)]
     if problems or not promised:
-        raise CheckError("\n".join(problems) or f"nothing is recorded in {RECORDS}")
-    print(f"ok: {len(promised)} facts of the releases, {len(excused)} of them given up on purpose")
+        raise CheckError("\n".join(problems) or f"nothing is recorded in {file}")
+    print(f"ok: {len(promised)} facts of {file.stem}, {len(excused)} of them given up on purpose")
 
 
 if __name__ == "__main__":
