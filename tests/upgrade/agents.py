@@ -1,4 +1,4 @@
-"""Real agents of any release, driven from outside.
+"""Real agents of a release or of the current binary, driven from outside.
 
 Each site has a loopback address of its own, so sites need no free ports, and the peers that a recorded data directory remembers are
 nobody else's agents.
@@ -191,6 +191,12 @@ high_availability {{
         found: dict[str, Any] = self.get("/v1/cluster")["details"]["cluster_version"]
         return found
 
+    def stored_version(self) -> int:
+        """The cluster version in the data directory of this agent, which must be stopped."""
+        done = self.command("snapshot", "save", "-json", "-data-dir", "data", "version.snap")
+        require(done.returncode == 0, f"the data directory of {self.id} can be read: {done.stderr}")
+        return int(json.loads(done.stdout)["cluster_version"])
+
     def events(self, task: str) -> list[dict[str, Any]]:
         """The newest five."""
         events: list[dict[str, Any]] = self.get(f"/v1/status/tasks/{task}?include=events")[task].get("events") or []
@@ -266,6 +272,23 @@ class Site:
         for agent in sorted(self.running(), key=lambda agent: agent is leader):
             agent.stop()
 
+    def lead(self, agent: Agent) -> Agent:
+        """Transfers leadership until this agent leads. The successor is the other one with the lowest ID."""
+
+        def leads() -> bool:
+            leader = self.leader()
+            if leader is not agent and self.leadership == "alive":
+                # This mode rejects `step-down`.
+                leader.stop()
+                self.leader()
+                leader.start(leader.program)
+            elif leader is not agent:
+                leader.request("POST", "/v1/cluster/step-down")
+            return leader is agent
+
+        until(f"{agent.id} to lead", leads)
+        return agent
+
     def leader(self) -> Agent:
         """Waits until all running agents are ready and one of them leads."""
 
@@ -299,30 +322,3 @@ def run(program: Path, *words: str, cwd: Path, env: dict[str, str]) -> subproces
         timeout=PATIENCE,
         check=False,
     )
-
-
-def has_command(program: Path, *words: str) -> bool:
-    """Whether the program has a command. Older releases lack some."""
-    listing = run(program, *words[:-1], "-help", cwd=HERE, env={})
-    return f"\n  {words[-1]}" in listing.stdout + listing.stderr
-
-
-#: The settings of a command that corrects drift.
-REPEATS = 'condition "members" {}\n drift {\n every = "10s"\n action = "correct"\n }'
-
-
-def cluster_version(program: Path) -> int:
-    """The newest cluster version of a program, known by a command or setting that came with it."""
-    for version, settings in ((12, "order_only = false"), (11, 'guard_mode = "block"'), (10, REPEATS)):
-        with tempfile.NamedTemporaryFile("w", suffix=".hcl") as file:
-            file.write(f'task {{\n name = "t"\n command = ["true"]\n {settings}\n}}\n')
-            file.flush()
-            words = ["config", "check", "-config-file", file.name]
-            if subprocess.run([program, *words], capture_output=True, check=False).returncode == 0:
-                return version
-    if b"-exclude" in subprocess.run([program, "ready", "-h"], capture_output=True, check=False).stdout:
-        return 9
-    if b"-encrypt-file" in subprocess.run([program, "start", "-h"], capture_output=True, check=False).stdout:
-        return 8
-    commands = {"inventory": 7, "snapshot": 6, "ready": 5}
-    return next((version for name, version in commands.items() if has_command(program, name)), 1)

@@ -1,4 +1,4 @@
-"""Set-ups that worked with a release still work: before the upgrade, after it, and after a take-over.
+"""Setups that worked with a release still work: before the upgrade, after it, and after a failover.
 
     habits.py OLD NEW [NAME...]
 
@@ -16,12 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agents import NEVER, Agent, CheckError, Site, cluster_version, until
-from features import require, version
+from agents import NEVER, Agent, CheckError, Site, require, until
 from servers import ROOT, start_consul, start_vault
-
-#: The releases, by their cluster version.
-FIRST, SECOND, THIRD = 1, 5, 6
 
 ON_REQUEST = f'condition "schedule" {{ cron = "{NEVER}" }}'
 
@@ -51,16 +47,11 @@ class Trial:
 
     def __init__(self, site: Site, old: Path, new: Path) -> None:
         self.site, self.old, self.new = site, old, new
-        self.release = cluster_version(old)
 
-    def stages(self, not_in: tuple[int, ...] = ()) -> Iterator[Agent]:
-        """Gives the leader of each stage. `not_in`: the releases that cannot run this set-up."""
-        if self.release in not_in:
-            print("    the release lacks this habit, so the trial begins with the new program", flush=True)
-            yield self.site.start(self.new)
-        else:
-            yield self.site.start(self.old)
-            yield self.restart(self.new)
+    def stages(self) -> Iterator[Agent]:
+        """Gives the leader of each stage."""
+        yield self.site.start(self.old)
+        yield self.restart(self.new)
         if len(self.site.agents) > 1:
             leader = self.site.leader()
             leader.wait_for_rest()
@@ -142,11 +133,7 @@ def shared_directory(trial: Trial) -> None:
     """Two modules in one directory, which has a name for a shell, keep their own states."""
     for name in ("one", "two"):
         trial.site.configuration += trial.recording_task(name, f'"{name}"', f'working_dir = "~/tasks"\n{ON_REQUEST}')
-    # The releases let both tasks write there at once, unless the operator prevented that.
-    in_turn = trial.site.configuration
-    trial.site.configuration += "max_parallel = 1\n" if trial.release == SECOND else ""
-    for leader in trial.stages(not_in=(FIRST, THIRD)):
-        trial.site.configuration = in_turn
+    for leader in trial.stages():
         leader.expect("POST", "/v1/tasks/two/run")
         leader.run_task("one")
         leader.wait_for_rest()
@@ -173,7 +160,7 @@ driver "terraform" {{ backend "local" {{ workspace_dir = "{trial.site.dir}/state
 
         register("hidden")
         register("web-a")
-        for _ in trial.stages(not_in=(FIRST, THIRD)):
+        for _ in trial.stages():
             register("web-b")
             trial.wait_for("edge", "web-a web-b")
             consul.put("catalog/deregister", {"Node": "n", "ServiceID": "web-b"})
@@ -190,7 +177,7 @@ def secret_for_an_application(trial: Trial) -> None:
         secret = json.dumps('{{ with secret "consul/creds/app" }}{{ .Data.token }}{{ end }}')
         app = trial.recording_task("app", "var.value", f"variables = {{ value = {secret} }}\n{ON_REQUEST}")
         trial.site.configuration = f'vault {{ address = "http://{vault.address}" token = "{ROOT}" }}\n{app}'
-        for leader in trial.stages(not_in=(FIRST, THIRD)):
+        for leader in trial.stages():
             succeed(leader, "app")
         trial.site.stop()
         works = [consul.ask("GET", "acl/token/self", token=token) for token in trial.applied("app")]
@@ -208,8 +195,7 @@ def deployment_and_back(trial: Trial) -> None:
     expected = ["1"]
     for leader in trial.stages():
         succeed(leader, "edge")
-        # 0.2.0 could not go back in this way.
-        if len(trial.site.running()) == 3 and (leader.program == trial.new or trial.release != THIRD):
+        if len(trial.site.running()) == 3:
             for value in ("2", "1"):
                 configure(value)
                 succeed(trial.restart(leader.program), "edge")
@@ -225,7 +211,6 @@ def rollback_to_the_release(trial: Trial) -> None:
     stages = trial.stages()
     succeed(next(stages), "edge")
     leader = next(stages)
-    until("the new cluster version", lambda: version(leader)["version"] >= 7)
     succeed(leader, "edge")
     command(leader, "task", "deploy", "-auto-approve", "-task-file", str(file))
     leader = next(stages)
@@ -243,7 +228,7 @@ def change_during_a_pause(trial: Trial) -> None:
         trial.site.configuration = changed + trial.recording_task("same", '"1"', "")
 
     configure("1")
-    leader = next(trial.stages(not_in=(FIRST, SECOND, THIRD)))
+    leader = next(trial.stages())
     for name in ("edge", "same"):
         succeed(leader, name)
     command(leader, "pause", "-reason", "maintenance")
@@ -261,7 +246,7 @@ def change_during_a_pause(trial: Trial) -> None:
 def readme_after_a_rollback(trial: Trial) -> None:
     """A README that comes with the upgrade does not bring back what was rolled back."""
     trial.site.configuration = trial.recording_task("edge", '"good"')
-    leader = next(trial.stages(not_in=(FIRST, SECOND, THIRD)))
+    leader = next(trial.stages())
     succeed(leader, "edge")
     trial.recording_task("edge", '"bad"')
     succeed(leader, "edge")
@@ -279,7 +264,7 @@ def waiting_plan(trial: Trial) -> None:
     def plan(agent: Agent) -> Any:
         return agent.get("/v1/cluster/tasks")["tasks"][0].get("plan")
 
-    for leader in trial.stages(not_in=(FIRST,)):
+    for leader in trial.stages():
         until("a plan", partial(plan, leader))
         leader.wait_for_rest()
     command(trial.site.leader(), "task", "approve", "-auto-approve", "edge")
@@ -288,9 +273,6 @@ def waiting_plan(trial: Trial) -> None:
 
 def definition_of_the_leader(trial: Trial) -> None:
     """A key that only the leader has survives an upgrade after which another agent leads. Each has its own secret."""
-    if trial.release == FIRST:
-        print("    the release has neither approvals nor `run_env`", flush=True)
-        return
     site = trial.site
 
     def start(agent: Agent, program: Path, approval: str) -> None:
@@ -310,8 +292,7 @@ def definition_of_the_leader(trial: Trial) -> None:
     leader = site.leader()
     until("the approval to stay", lambda: leader.get("/v1/tasks/edge")["task"].get("approval") == "always")
     succeed(leader, "own")
-    # The second release has stored too little to tell another definition from another path.
-    require(trial.release == SECOND or not trial.applied("edge"), "nothing is applied without approval")
+    require(not trial.applied("edge"), "nothing is applied without approval")
 
 
 def own_arguments(trial: Trial) -> None:

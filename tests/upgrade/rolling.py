@@ -1,7 +1,8 @@
 """Takes a cluster from a release to a newer program and back, while clients write and a task runs each second.
 
-    rolling.py OLD NEW
+    rolling.py OLD NEW [MODE...]
 
+The modes are `newest` (no pin), `pinned` (at the lowest cluster version, until the last upgrade) and `alive` (`leadership = "alive"`).
 After each step it checks that no acknowledged change, event or state is lost, that no two runs overlapped, that the module did not run
 again, and that no agent takes the equal files for different ones. Needs Terraform or OpenTofu.
 """
@@ -14,8 +15,11 @@ import sys
 import threading
 from pathlib import Path
 
-from agents import Agent, CheckError, Site, api_task, command_task, terraform_state, until
+from agents import LOWEST_VERSION, Agent, CheckError, Site, api_task, command_task, require, terraform_state, until
+from servers import serve_states
 from stored import module_task, write_module
+
+MODES = ["newest", "pinned", "alive"]
 
 #: Notes the epoch of each run, and whether another run still has the lock.
 BEAT = "exec 9>$HOME/lock; flock -n 9 || echo $QUORATE_EPOCH >>$HOME/overlaps; echo $QUORATE_EPOCH >>$HOME/beats; sleep 0.4"
@@ -59,58 +63,71 @@ class Clients(threading.Thread):
 
 
 class Trial:
-    def __init__(self, site: Site, old: Path, new: Path) -> None:
-        self.site, self.old, self.new = site, old, new
+    def __init__(self, site: Site, old: Path, new: Path, mode: str) -> None:
+        self.site, self.old, self.new, self.mode = site, old, new, mode
         self.clients = Clients(site)
         #: The ids of all events of the task `often`, oldest first.
         self.events: list[str] = []
         self.states = 0
-        #: Text for the block `cluster` of new agents.
-        self.hold = ""
 
     def run(self) -> None:
         site, old, new = self.site, self.old, self.new
         a1, a2, a3 = site.agents
-        site.configuration = (
-            command_task("beat", BEAT, cron="* * * * * * *")
-            + command_task("often", "if rm $HOME/hold 2>/dev/null; then sleep 60; fi")
-            + module_task("applied")
-        )
-        write_module(site, ("applied",))
-        leader = site.start(old)
-        until("the run of the module", lambda: leader.events("applied"))
+        self.bootstrap()
+        version = a1.cluster_version()["version"]
+        require(self.mode != "pinned" or version == LOWEST_VERSION, f"the pin holds: {version}")
         self.clients.start()
-        self.check("all old", self.lead(a1))
+        self.check("all old", site.lead(a1))
 
         self.check("one new follower", self.replace(a3, new))
         self.check("two new followers", self.replace(a2, new))
-        self.check("a new leader", self.lead(a2))
+        self.check("a new leader", site.lead(a2))
         self.cancel_a_run(a2)
-        self.check("the old leader again", self.lead(a1))
+        self.check("the old leader again", site.lead(a1))
         self.check("the old leader is killed", self.kill(a1))
-        self.lead(a2)
+        site.lead(a2)
         self.kill(a2)
-        self.check("the new leader is killed", self.lead(a1))
+        self.check("the new leader is killed", site.lead(a1))
 
-        before = cluster_version(self.lead(a2))
-        self.hold = f"version = {before}"
-        for agent in (a3, a2, a1):
-            self.replace(agent, new)
-        self.check(f"all new, held at version {before}", site.leader())
+        leader = self.replace(a1, new)
+        self.check(f"all new, at version {version}", leader)
+        require(leader.cluster_version()["version"] == version, f"the version stays: {leader.cluster_version()}")
         for agent in (a3, a2, a1):
             self.check(f"back to the release on {agent.id}", self.replace(agent, old))
 
-        self.hold = ""
+        site.in_cluster = ""
         for agent in (a3, a2, a1):
             self.replace(agent, new)
-        until("the newest cluster version", lambda: cluster_version(site.leader()) == cluster_version(a1, "newest"))
+        newest = a1.cluster_version()["newest"]
+        until("the newest cluster version", lambda: site.leader().cluster_version()["version"] == newest)
         self.check("all new", site.leader())
         self.check("the leader is killed", self.kill(site.leader()))
         self.clients.done.set()
         print(f"ok: {self.clients.acknowledged} acknowledged changes, {len(self.beats())} runs of the schedule")
 
+    def bootstrap(self) -> None:
+        """Starts the release. With `access`, each forwarded request also carries its caller."""
+        site = self.site
+        site.configuration = (
+            command_task("beat", BEAT, cron="* * * * * * *")
+            + command_task("often", "if rm $HOME/hold 2>/dev/null; then sleep 60; fi")
+            + module_task("applied")
+            + 'access { default = "read" }\n'
+        )
+        if self.mode == "pinned":
+            site.in_cluster = f"version = {LOWEST_VERSION}"
+        elif self.mode == "alive":
+            site.leadership = "alive"
+            site.configuration += serve_states(site)
+        write_module(site, ("applied",))
+        # Without a quorum, agents that start together would interrupt each other's runs.
+        leader = site.start(self.old, ("-paused",))
+        leader.bootstrap()
+        leader.expect("POST", "/v1/cluster/resume")
+        until("the run of the module", lambda: leader.events("applied"))
+
     def start(self, agent: Agent, program: Path) -> Agent:
-        agent.start(program, self.hold if program == self.new else "")
+        agent.start(program)
         return self.site.leader()
 
     def replace(self, agent: Agent, program: Path) -> Agent:
@@ -123,20 +140,7 @@ class Trial:
         self.site.leader()
         return self.start(agent, agent.program)
 
-    def lead(self, agent: Agent) -> Agent:
-        """Hands over until this agent leads. The successor is the other one with the lowest id."""
-
-        def leads() -> bool:
-            leader = self.site.leader()
-            if leader is not agent:
-                leader.request("POST", "/v1/cluster/step-down")
-            return leader is agent
-
-        until(f"{agent.id} to lead", leads)
-        return agent
-
     def cancel_a_run(self, leader: Agent) -> None:
-        """Its event has an outcome that the first release does not know."""
         (self.site.dir / "hold").touch()
         leader.expect("POST", "/v1/tasks/often/run")
         until("the run to begin", lambda: not (self.site.dir / "hold").exists())
@@ -159,9 +163,10 @@ class Trial:
         if problems := self.problems(leader):
             raise CheckError(f"{step}: " + "; ".join(problems))
         self.events += [leader.run_task("often")["id"] for _ in range(5)]
-        self.states += 1
-        self.site.agents[-1].expect("PUT", "/v1/cluster/state/often", terraform_state(self.states, 3_000))
-        print(f"ok: {step} ({leader.id} leads)", flush=True)
+        if self.site.leadership == "quorum":
+            self.states += 1
+            self.site.agents[-1].expect("PUT", "/v1/cluster/state/often", terraform_state(self.states, 3_000))
+        print(f"ok: {self.mode}: {step} ({leader.id} leads)", flush=True)
 
     def problems(self, leader: Agent) -> list[str]:
         problems = []
@@ -171,25 +176,19 @@ class Trial:
             problems.append(f"the module did not run exactly once: {leader.events('applied')}")
         if differences := leader.get("/v1/cluster/tasks").get("differences"):
             problems.append(f"equal files are reported as different: {differences}")
-        # The first release stores a hundred events, but shows five.
-        runs = leader.request("GET", "/v1/runs?task=often&limit=100")
-        shown = [it["id"] for it in (runs.json()["runs"] if runs.ok else leader.events("often"))]
-        if lost := set(self.events if runs.ok else self.events[-1:]) - set(shown):
+        if lost := set(self.events) - {run["id"] for run in leader.get("/v1/runs?task=often&limit=100")["runs"]}:
             problems.append(f"{len(lost)} of {len(self.events)} events are lost")
         if self.states and leader.get("/v1/cluster/state/often") != terraform_state(self.states, 3_000):
             problems.append("the newest state is lost")
         return problems
 
 
-def cluster_version(agent: Agent, which: str = "version") -> int:
-    return int(agent.get("/v1/cluster")["details"]["cluster_version"][which])
-
-
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3 or set(sys.argv[3:]) - set(MODES):
         sys.exit(__doc__)
     try:
-        with Site(3) as cluster:
-            Trial(cluster, Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()).run()
+        for chosen in sys.argv[3:] or MODES:
+            with Site(3) as cluster:
+                Trial(cluster, Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), chosen).run()
     except CheckError as failure:
         sys.exit(f"FAILED: {failure}")

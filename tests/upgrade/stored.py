@@ -377,10 +377,7 @@ def record(program: Path, commit: str, kind: str) -> None:
             recording.forget_deletions(leader)
         about = {"cluster": settings, **recording.about(leader)}
         site.stop()
-        if pin:
-            for agent in site.agents:
-                done = agent.command("snapshot", "save", "-json", "-data-dir", "data", "saved")
-                require(json.loads(done.stdout)["cluster_version"] == pin, f"{agent.id} has stored version {pin}")
+        require(not pin or all(agent.stored_version() == pin for agent in site.agents), f"version {pin} is stored")
         save(site, f"{commit}-{kind}", about)
 
 
