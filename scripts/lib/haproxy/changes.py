@@ -100,24 +100,6 @@ def rebuild_agent_machine(site: Site) -> None:
     host.power_off()
 
 
-def move_task_out_of_agent_files(site: Site, page: str) -> None:
-    """The guide of 0.7.0 put the target and the task in the agents' lb.hcl. Its reader follows the page again."""
-    run("quorate", "task", "delete", "-auto-approve", "lb")
-    until("the task is deleted", lambda: not site.api.get("/v1/cluster/tasks")["tasks"], limit=LIMIT)
-    task = re.sub(r'"-o", "UserKnownHostsFile=.*?",', "", Path("tasks/lb.hcl").read_text())
-    for host in site.agents:
-        host.run(f"""echo {shlex.quote(task)} >>/etc/quorate/lb.hcl
-            cp /etc/quorate/haproxy.hosts /etc/ssh/ssh_known_hosts; systemctl reload quorate""")
-    until("the agents' files define the task", lambda: site.api.get("/v1/cluster/tasks")["tasks"], limit=LIMIT)
-    task_wait()
-    with no_failed_request("while the task moves from the agents' files to a deployment"):
-        output = execute("".join(sections(page, "sh")["Start the task"]))
-    check("The task is new" in output, "the push deletes the old task, and the deployment creates it again", output)
-    for host in site.agents:
-        host.run("rm /etc/ssh/ssh_known_hosts")
-    run("quorate", "task", "retry", "-wait", "lb")
-
-
 def use_options_and_cookies(site: Site) -> None:
     """The operator appends lines, so they are below the servers."""
     source = "10.0.0.6"
