@@ -1,7 +1,5 @@
 //! Logs the events of the cluster: one line per event, with values as fields. The log of any one agent is enough to
 //! understand a failover.
-//!
-//! The fields `why`, `by` and `to` are deprecated names of `reason` and `member`. They stay in the lines that had them.
 
 use quorate_cluster::{DiskFault, Event};
 use quorate_proto::MemberId;
@@ -31,22 +29,18 @@ pub(super) fn log(event: &Event) {
             let [added, removed] = [added, removed].map(|ids| (!ids.is_empty()).then(|| join_ids(ids)));
             info!(added, removed, voters = join_ids(voters), "voter set changed");
         }
-        Event::Claiming { epoch, reason } => info!(%epoch, reason = reason, why = reason, "claiming leadership"),
-        Event::Granted { epoch, voter } => info!(%epoch, member = %voter, by = %voter, "vote received"),
-        Event::GrantIssued { epoch, claimant: candidate } => {
-            info!(%epoch, member = %candidate, to = %candidate, "vote granted");
-        }
-        Event::ClaimFailed { epoch, reason } => info!(%epoch, reason = reason, why = reason, "claim failed"),
-        Event::ClaimAbandoned { epoch, reason } => info!(%epoch, reason = reason, "claim abandoned"),
+        Event::Claiming { epoch, reason } => info!(%epoch, reason, "claiming leadership"),
+        Event::Granted { epoch, voter } => info!(%epoch, member = %voter, "vote received"),
+        Event::GrantIssued { epoch, claimant } => info!(%epoch, member = %claimant, "vote granted"),
+        Event::ClaimFailed { epoch, reason } => info!(%epoch, reason, "claim failed"),
+        Event::ClaimAbandoned { epoch, reason } => info!(%epoch, reason, "claim abandoned"),
         Event::LeaseGained(lease) => info!(epoch = %lease.epoch(), "this agent leads"),
         Event::LeaseExtended(lease) => debug!(epoch = %lease.epoch(), "lease extended"),
         Event::LeaseSuspended { epoch } => {
             warn!(%epoch, "the wall clock jumped: no runs start until the lease is renewed");
         }
-        Event::LeaseLost { epoch, reason, is_planned: true } => {
-            info!(%epoch, reason = reason, why = reason, "leadership lost");
-        }
-        Event::LeaseLost { epoch, reason, .. } => warn!(%epoch, reason = reason, why = reason, "leadership lost"),
+        Event::LeaseLost { epoch, reason, is_planned: true } => info!(%epoch, reason, "leadership lost"),
+        Event::LeaseLost { epoch, reason, .. } => warn!(%epoch, reason, "leadership lost"),
         Event::LeaderChanged { leader: Some(leader), epoch, gap, .. } => {
             // Millisecond precision is enough. Omit the field if this agent did not observe the gap.
             let leaderless_seconds = gap.map(|gap| (gap.as_secs_f64() * 1000.0).round() / 1000.0);
@@ -57,10 +51,10 @@ pub(super) fn log(event: &Event) {
         Event::TransferLeadership { successor, reason, .. } => {
             let action = if successor.is_some() { "transferring" } else { "releasing" };
             let successor = successor.as_ref().map_or("nobody", |id| id.as_str());
-            info!(successor, reason = reason, why = reason, "{action} leadership");
+            info!(successor, reason, "{action} leadership");
         }
-        Event::Released { epoch, holder: member, .. } => {
-            debug!(%epoch, member = %member, by = %member, "member's runs for this epoch exited");
+        Event::Released { epoch, holder, .. } => {
+            debug!(%epoch, member = %holder, "member's runs for this epoch exited")
         }
         Event::SoloModeEntered => {
             warn!("the other agent is unreachable: continuing with the Consul witness's vote");

@@ -2,8 +2,6 @@
 //! the gossip thread. Lines that the pipe does not accept are dropped and counted. Another thread can copy the log to
 //! syslog. If standard error is the systemd journal, each line starts with its priority.
 
-mod target;
-
 use std::io::{self, Write};
 
 use quorate_base::journal::{self, Priority};
@@ -91,7 +89,7 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
     let base = fmt::layer().with_writer(Stderr { queue: writer, priority: Priority::Info }).with_timer(timer);
     let stderr_layer = match settings.format {
-        LogFormat::Json => base.json().flatten_event(true).map_event_format(target::PublicTargets).boxed(),
+        LogFormat::Json => base.json().flatten_event(true).boxed(),
         LogFormat::Text => {
             let use_color = io::IsTerminal::is_terminal(&io::stderr());
             base.fmt_fields(OneLine).with_target(false).with_ansi(use_color).boxed()

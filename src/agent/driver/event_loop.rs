@@ -483,7 +483,7 @@ impl EventLoop {
         if is_accepted {
             report.needs_restart = config.commit.commit(&terraform, self.peer.keys.report());
             for setting in &report.needs_restart {
-                warn!(target: "quorate_agent::driver::files", setting, "configuration change needs a restart of the agent");
+                warn!(setting, "configuration change needs a restart of the agent");
             }
             tools.set_settings(terraform);
             self.sources.reload(&config.inventories, coordinator.new_queries());
@@ -670,7 +670,7 @@ impl EventLoop {
                 Ok(())
             }
             ExitReason::Failed(reason) => {
-                error!(reason = reason, why = reason, "stopping agent");
+                error!(reason, "stopping agent");
                 // An exiting agent must not vote or renew its lease, even if its runs are slow to terminate.
                 self.send_command(Command::Halt).await;
                 self.drop_leadership(&reason);
@@ -679,7 +679,7 @@ impl EventLoop {
             }
             // Give up the lease first. Then terminate the runs, and notify peers once they have all exited.
             ExitReason::GuardianLost(reason) => {
-                error!(reason = reason, why = reason, "stopping agent");
+                error!(reason, "stopping agent");
                 let epoch = self.coordinator.leadership().epoch();
                 self.drop_leadership(&reason);
                 self.send_command(Command::Cluster(ClusterCommand::EndLease(reason.clone()))).await;

@@ -140,7 +140,7 @@ impl LocalResources {
         let routes = listener.routes(&seeds, &[]);
         let advertise_addr = listener.initial_address(&routes);
         info!(
-            member = %settings.id, id = %settings.id, role = settings.cluster.role.as_str(), gossip = %advertise_addr,
+            member = %settings.id, role = settings.cluster.role.as_str(), gossip = %advertise_addr,
             data_dir = %settings.storage.data_dir.display(),
             fresh = opened.is_new, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
         );

@@ -230,11 +230,11 @@ impl Publisher {
             return false;
         }
         if config_differences.is_empty() {
-            info!(member = %agent, %agent, "member's task configuration matches the leader's again");
+            info!(member = %agent, "member's task configuration matches the leader's again");
             self.differences.remove(&agent);
         } else {
             let tasks: Vec<&str> = config_differences.keys().map(TaskName::as_str).collect();
-            warn!(member = %agent, %agent, tasks = tasks.join(","), "member's configuration files define tasks differently from the leader's");
+            warn!(member = %agent, tasks = tasks.join(","), "member's configuration files define tasks differently from the leader's");
             self.differences.insert(agent, config_differences);
         }
         true

@@ -15,11 +15,6 @@ use super::{
 };
 use crate::ids::TaskName;
 
-/// The released log target of the check results.
-const LOG_TARGET: &str = "quorate_agent::driver::probes";
-/// The released log target of the unmet requirements.
-const MACHINE_LOG_TARGET: &str = "quorate_agent::driver::probes::machine";
-
 /// What one check of a dependency found.
 #[derive(Debug, Default)]
 pub struct CheckOutcome {
@@ -144,10 +139,10 @@ impl DependencyChecks {
         match (&*last_result, &result) {
             (CheckResult::Failed(_), CheckResult::Failed(_)) => {}
             (_, CheckResult::Failed(reason)) => {
-                warn!(target: LOG_TARGET, check, "task dependency check failed: {reason}");
+                warn!(check, "task dependency check failed: {reason}");
             }
             (CheckResult::Failed(_), _) => {
-                info!(target: LOG_TARGET, check, "this agent can use {} again", dependency.name());
+                info!(check, "this agent can use {} again", dependency.name());
             }
             _ => {}
         }
@@ -163,10 +158,10 @@ impl DependencyChecks {
     /// Records what each task is missing on this machine.
     pub fn record_unmet_requirements(&mut self, unmet: BTreeMap<TaskName, String>) -> bool {
         for (task, reason) in unmet.iter().filter(|(task, _)| !self.unmet_requirements.contains_key(*task)) {
-            warn!(target: MACHINE_LOG_TARGET, task = task.as_str(), "this agent is not ready for the task: {reason}");
+            warn!(task = task.as_str(), "this agent is not ready for the task: {reason}");
         }
         for task in self.unmet_requirements.keys().filter(|task| !unmet.contains_key(*task)) {
-            info!(target: MACHINE_LOG_TARGET, task = task.as_str(), "this agent now meets the task's requirements");
+            info!(task = task.as_str(), "this agent now meets the task's requirements");
         }
         replace(&mut self.unmet_requirements, unmet.into())
     }

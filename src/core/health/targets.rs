@@ -17,8 +17,6 @@ use tracing::{info, warn};
 use super::{CheckOutcome, Observations};
 use crate::ids::TaskName;
 
-/// The released log target of the connection results.
-const LOG_TARGET: &str = "quorate_agent::driver::probes::targets";
 /// The number of consecutive failures after which a device is considered unreachable.
 const FAILURES: u32 = 3;
 /// The minimum time between two checks, which is a little less than one round. A task change starts a round early.
@@ -132,8 +130,8 @@ impl TargetChecks {
         }
         for name in &device.names {
             match (was_unreachable, device.checks.is_reachable()) {
-                (false, Some(false)) => warn!(target: LOG_TARGET, "{}", device.describe_error(name, address)),
-                (true, Some(true)) => info!(target: LOG_TARGET, "connected to target {name:?} at {address} again"),
+                (false, Some(false)) => warn!("{}", device.describe_error(name, address)),
+                (true, Some(true)) => info!("connected to target {name:?} at {address} again"),
                 _ => {}
             }
         }

@@ -11,9 +11,6 @@ use super::{
 };
 use crate::cluster::View;
 
-/// The released log target of the certificate warning.
-const LOG_TARGET: &str = "quorate_agent::driver::verdict";
-
 /// The current verdict and its inputs. The agent publishes its state for every run, so the verdict is cached.
 #[derive(Debug)]
 pub struct HealthVerdict {
@@ -109,7 +106,7 @@ impl HealthVerdict {
         self.local_report = Arc::new(report);
         let certificates = health.problems.iter().filter(|problem| problem.kind == ProblemKind::Certificate);
         for problem in certificates.filter(|problem| !self.health.problems.contains(problem)) {
-            warn!(target: LOG_TARGET, "{}: renew it before it expires; no restart is needed", problem.text);
+            warn!("{}: renew it before it expires; no restart is needed", problem.text);
         }
         let is_changed = *self.health != health;
         if is_changed {

@@ -100,8 +100,7 @@ impl Control {
                 let (reply, reply_rx) = oneshot::channel();
                 drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
                 if let Ok(Err(error)) = reply_rx.await {
-                    let reason = error.to_string();
-                    debug!(member = %id, %id, reason = reason, why = reason, "failed to remove voter");
+                    debug!(member = %id, reason = error.to_string(), "failed to remove voter");
                 }
             }
             Frame::Response(..) | Frame::Fetch(..) | Frame::Chunk(_) | Frame::BlobNotFound => {

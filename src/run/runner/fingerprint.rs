@@ -47,7 +47,7 @@ impl InputHasher<'_> {
         };
         let hash = hash.map(|hash| with_watched(start, hash));
         hash.inspect_err(|error| {
-            debug!(task = start.task.as_str(), reason = error, why = error, "failed to hash run inputs");
+            debug!(task = start.task.as_str(), reason = error, "failed to hash run inputs");
         })
         .ok()
     }

@@ -462,7 +462,7 @@ impl Recovery {
 }
 
 fn log_reported_exit(task: &TaskName, JournalEntry { epoch, agent, .. }: &JournalEntry) {
-    info!(task = task.as_str(), %epoch, member = %agent, agent = %agent, "agent reported that the interrupted run exited");
+    info!(task = task.as_str(), %epoch, member = %agent, "agent reported that the interrupted run exited");
 }
 
 /// Whether a run is for a scheduled time or request from before its task was recreated, enabled or rescheduled.
