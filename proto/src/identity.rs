@@ -16,7 +16,7 @@ pub const ADDRESS_MAX: usize = 100;
 /// The protocol versions that an agent speaks, from `min` to `max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Versions {
-    /// The lowest supported version.
+    /// The lowest supported cluster version.
     pub min: u8,
     /// The highest supported protocol and cluster version. The configuration can cap it.
     pub max: u8,
@@ -24,7 +24,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const SUPPORTED: Self = Self { min: 1, max: 12 };
+    pub const SUPPORTED: Self = Self { min: 11, max: 12 };
 
     /// Whether a member supports compact messages: [`crate::message::Renewal`], and a gossip Ack that identifies its
     /// sender by a short tag.

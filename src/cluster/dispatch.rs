@@ -259,12 +259,11 @@ impl Cluster {
 
     /// Returns the cluster version for these members, and raises an alarm about agents that are too old.
     fn version_view(&mut self, members: &Arc<[MemberView]>) -> ClusterVersion {
-        let (number, stored_version, cached) =
-            (self.leadership.version(), self.leadership.stored_version(), &self.view.version);
-        if Arc::ptr_eq(members, &self.view.members) && (number, stored_version) == (cached.number, cached.stored) {
-            return cached.clone();
+        let number = self.leadership.version();
+        if Arc::ptr_eq(members, &self.view.members) && number == self.view.version.number {
+            return self.view.version.clone();
         }
-        let version = ClusterVersion::new(number, stored_version, members);
+        let version = ClusterVersion::new(number, members);
         if let Some(text) = version.alarm().filter(|text| !self.view.alarms.contains(text)) {
             self.outputs.queue.push_back(Output::Event(Event::Alarm { text }));
         }

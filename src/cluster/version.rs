@@ -5,18 +5,6 @@
 //! or destroy needs a [`Feature`]. Only writing and sending are gated: an agent reads everything that its binary
 //! understands.
 //!
-//! | version | release |
-//! |---|---|
-//! | 1 | 0.1.0, commit `700a805e` |
-//! | 5 | 0.1.0, commit `b0012e1c` |
-//! | 6 | 0.2.0, commit `c97e6bac` |
-//! | 7 | 0.3.0, 0.4.0 |
-//! | 8 | 0.5.0, commit `d63a36bd` |
-//! | 9 | 0.5.0, commit `b70b548e` |
-//! | 10 | 0.5.0, commit `9324b33f` |
-//! | 11 | 0.6.0, 0.7.0 |
-//! | 12 | 0.8.0 |
-//!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 
 use std::fmt;
@@ -27,7 +15,7 @@ use quorate_proto::identity::Versions;
 use super::member::MemberState;
 use super::view::MemberView;
 
-/// The version of the first release.
+/// The lowest version that this binary leads a cluster at. It reads the data of all earlier versions.
 pub const OLDEST: u8 = Versions::SUPPORTED.min;
 /// The highest version that this binary supports.
 pub const NEWEST: u8 = Versions::SUPPORTED.max;
@@ -220,10 +208,8 @@ impl Feature {
 /// The cluster version as one agent knows it. On the leader it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterVersion {
-    /// The effective version, which is below `stored` only while older voters could elect a leader on their own.
+    /// The version, which never decreases. An older agent cannot become the leader or a voter, or execute runs.
     pub number: u8,
-    /// The stored version, which never decreases. An older agent cannot become the leader or a voter, or execute runs.
-    pub stored: u8,
     /// The voters and live members that support a lower version than this binary, sorted by ID. `None` is an absent
     /// voter whose version is unknown.
     pub older_agents: Vec<(MemberId, Option<u8>)>,
@@ -232,21 +218,21 @@ pub struct ClusterVersion {
 impl Default for ClusterVersion {
     /// Returns the version of a cluster in which every agent runs this binary.
     fn default() -> Self {
-        Self { number: NEWEST, stored: NEWEST, older_agents: Vec::new() }
+        Self { number: NEWEST, older_agents: Vec::new() }
     }
 }
 
 impl ClusterVersion {
-    pub(super) fn new(number: u8, stored: u8, members: &[MemberView]) -> Self {
+    pub(super) fn new(number: u8, members: &[MemberView]) -> Self {
         let is_older = |member: &&MemberView| match member.version {
             Some(version) => {
                 let is_live = matches!(member.state, MemberState::Alive | MemberState::Suspect);
-                (member.voter || is_live) && version < NEWEST.max(stored)
+                (member.voter || is_live) && version < NEWEST.max(number)
             }
-            None => stored < NEWEST,
+            None => number < NEWEST,
         };
         let older_agents = members.iter().filter(is_older).map(|member| (member.id.clone(), member.version)).collect();
-        Self { number, stored, older_agents }
+        Self { number, older_agents }
     }
 
     /// Whether the feature may be used now.
@@ -278,7 +264,7 @@ impl ClusterVersion {
 
     /// The agents that are older than the stored version.
     pub fn outdated_agents(&self) -> impl Iterator<Item = &MemberId> {
-        self.older_agents.iter().filter(|(_, version)| version.is_some_and(|it| it < self.stored)).map(|(id, _)| id)
+        self.older_agents.iter().filter(|(_, version)| version.is_some_and(|it| it < self.number)).map(|(id, _)| id)
     }
 
     /// Returns the alarm about agents that are too old, if there are any.
@@ -288,13 +274,13 @@ impl ClusterVersion {
             format!(
                 "too old for cluster version {}: {agents}; such an agent may not lead, become a voter or execute runs: \
                  {UPGRADE_ADVICE}",
-                self.stored
+                self.number
             )
         })
     }
 
     fn agents_below(&self, required: u8) -> impl Iterator<Item = &MemberId> {
-        let is_below = move |version: Option<u8>| version.unwrap_or(self.stored) < required;
+        let is_below = move |version: Option<u8>| version.unwrap_or(self.number) < required;
         self.older_agents.iter().filter(move |(_, version)| is_below(*version)).map(|(id, _)| id)
     }
 }
@@ -307,7 +293,7 @@ const UPGRADE_ADVICE: &str = "upgrade it, or remove `version` from its `cluster`
 pub struct VersionTooOld {
     /// The requested feature.
     pub feature: Feature,
-    /// The effective cluster version.
+    /// The cluster version.
     pub version: u8,
     /// The agents that lack the feature. Empty for a moment before the leader raises the version.
     pub agents: Vec<MemberId>,
@@ -347,21 +333,23 @@ mod tests {
     fn a_feature_error_lists_the_voters_and_live_members_that_are_too_old() {
         let members = [
             member(1, Some(NEWEST), MemberState::Alive, true),
-            member(2, Some(1), MemberState::Down, true),
+            member(2, Some(OLDEST), MemberState::Down, true),
             member(3, None, MemberState::Down, true),
-            member(4, Some(5), MemberState::Alive, false),
-            member(5, Some(1), MemberState::Suspect, false),
-            member(6, Some(1), MemberState::Left, false),
+            member(4, Some(NEWEST), MemberState::Alive, false),
+            member(5, Some(OLDEST), MemberState::Suspect, false),
+            member(6, Some(OLDEST), MemberState::Left, false),
         ];
-        let version = ClusterVersion::new(1, 1, &members);
-        let refusal = version.require(Feature::Approval).unwrap_err().to_string();
-        assert!(refusal.contains("needs cluster version 5, and the cluster has 1 because of a2, a3, a5;"), "{refusal}");
+        let version = ClusterVersion::new(OLDEST, &members);
+        let refusal = version.require(Feature::OrderOnly).unwrap_err().to_string();
+        assert!(
+            refusal.contains("needs cluster version 12, and the cluster has 11 because of a2, a3, a5;"),
+            "{refusal}"
+        );
         assert_eq!(names(version.blocking_agents()), "a2, a3, a5");
         assert_eq!(version.alarm(), None);
 
-        let version = ClusterVersion::new(5, 5, &members);
-        assert_eq!(version.require(Feature::Approval), Ok(()));
-        assert_eq!(names(version.blocking_agents()), "a2, a3, a4, a5");
-        assert!(version.alarm().unwrap().starts_with("too old for cluster version 5: a2, a5;"));
+        let version = ClusterVersion::new(NEWEST, &members);
+        assert_eq!(version.require(Feature::OrderOnly), Ok(()));
+        assert!(version.alarm().unwrap().starts_with("too old for cluster version 12: a2, a5;"));
     }
 }

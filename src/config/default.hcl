@@ -238,7 +238,7 @@ driver "terraform" {
 #:
 #:     # Caps the cluster version, so that you can downgrade to an older release. By default, the version increases once
 #:     # all agents are upgraded. It never decreases.
-#:     # version = 5
+#:     # version = 11
 #:
 #:     # Which agents execute runs: "leader", as in CTS, or "members". With "members", the leader delegates each run,
 #:     # preferring the member that has the task directory; this requires quorum leadership. Must be the same on every

@@ -255,7 +255,7 @@ impl AtRest {
 /// Whether the cluster version allows encryption at rest. Checks the stored version rather than the effective one, so
 /// that encrypted data never reverts to plaintext automatically.
 fn version_allows_encryption(view: &View) -> bool {
-    view.version.stored >= Feature::AtRest.since()
+    view.version.number >= Feature::AtRest.since()
 }
 
 /// The number of bytes that [`AtRest::check`] and [`AtRest::is_stale`] need.
@@ -321,10 +321,10 @@ mod tests {
         let previous_keys = sealed(&at_rest, "task/a");
         let (view, views) = watch::channel(Arc::new(quorate_cluster::samples::view(1, &[])));
         at_rest.track_cluster_version(views);
-        view.send_modify(|view| Arc::make_mut(view).version.stored = 1);
+        view.send_modify(|view| Arc::make_mut(view).version.number = 1);
         assert_eq!(sealed(&at_rest, "task/a"), VALUE);
         assert!(!at_rest.is_stale("task/a", VALUE) && !at_rest.is_stale("task/a", &previous_keys));
-        view.send_modify(|view| Arc::make_mut(view).version.stored = 5);
+        view.send_modify(|view| Arc::make_mut(view).version.number = 5);
         assert!(at_rest.is_stale("task/a", VALUE) && sealed(&at_rest, "task/a") == previous_keys);
     }
 

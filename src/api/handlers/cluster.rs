@@ -172,7 +172,7 @@ fn cluster_version(version: &ClusterVersion) -> ClusterVersionBody {
 fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
     // An agent without data does not know the version.
     let version = snapshot.view.no_data_advice.is_none().then_some(&snapshot.view.version)?;
-    let is_encryption_pending = snapshot.encrypted_at_rest == Some(true) && version.stored < Feature::AtRest.since();
+    let is_encryption_pending = snapshot.encrypted_at_rest == Some(true) && version.number < Feature::AtRest.since();
     let version_error = version
         .require(Feature::AtRest)
         .err()

@@ -106,6 +106,11 @@ impl Election {
         });
         if leader_result.is_none() {
             witness::update_alarm(node, false);
+            if node.acceptor.has_caught_up()
+                && let Some(fatal) = version::unsupported_cluster(node, node.acceptor.version())
+            {
+                node.outputs.event(fatal);
+            }
         }
         self.advance_claim(node, now);
         consul_witness::advance(node, self, now);

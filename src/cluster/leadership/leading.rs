@@ -234,7 +234,7 @@ impl LeadershipTerm {
         while self.is_active()
             && self.transfer.is_none()
             && !node.disk.has_fault()
-            && let Some(batch) = self.tombstone_gc.next_batch(node, &self.writes, self.version_before_increase())
+            && let Some(batch) = self.tombstone_gc.next_batch(node, &self.writes)
         {
             self.write(node, batch, None, now)?;
         }
@@ -250,7 +250,7 @@ impl LeadershipTerm {
         recovery_marker::delete(node, &mut merged);
         restore::complete(&mut merged);
         version::raise_during_recovery(node, &mut merged);
-        let uses_markers = recovery_marker::uses_markers(node, &merged);
+        let uses_markers = recovery_marker::uses_markers(node);
         if uses_markers {
             merged.remove(RECOVERED_KEY);
         }
@@ -492,9 +492,7 @@ impl LeadershipTerm {
         let may_raise = self.is_active() && self.version_before_increase().is_none();
         let Some((previous, to)) = version::possible_raise(node).filter(|_| may_raise) else { return Ok(()) };
         self.version_increase = Some(VersionIncrease { previous, batch: self.writes.next_version().seq });
-        let mut batch = vec![version::put(to)];
-        batch.extend(recovery_marker::marker_for_version_increase(node, self.epoch(), to));
-        self.write(node, batch, None, now)
+        self.write(node, vec![version::put(to)], None, now)
     }
 
     // The voters.

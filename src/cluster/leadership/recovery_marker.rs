@@ -11,28 +11,21 @@
 //!
 //! The leader of the marker's epoch found every committed value of an earlier epoch (I4), and rewrote it. That write is
 //! in the marker's transaction (R24), or was committed before it. A merge that includes the marker therefore includes
-//! that write or a newer one. An older release may copy the marker ahead of those writes, but the marker contains its
-//! epoch, so such a copy is ignored.
+//! that write or a newer one. The marker contains its epoch, so a copy that a restore or an earlier
+//! release wrote under another epoch is ignored.
 
 use quorate_proto::message::{Put, Value};
 use quorate_proto::{Epoch, codec};
 
 use super::Rule;
 use super::node::Node;
-use super::registers::{self, RECOVERED_KEY, Registers};
-use crate::Feature;
+use super::registers::{RECOVERED_KEY, Registers};
 use crate::settings::LeadershipMode;
 
 /// Whether a new leader writes a marker when it completes its recovery. Not in `alive` mode, which has no majorities,
 /// so the proof above does not hold.
-pub(crate) fn uses_markers(node: &Node, registers: &Registers) -> bool {
-    registers::version(registers).is_some_and(|version| uses_markers_at(node, version))
-}
-
-fn uses_markers_at(node: &Node, version: u8) -> bool {
-    node.voting.mode == LeadershipMode::Quorum
-        && version >= Feature::RecoveryMarker.since()
-        && node.enforces(Rule::NoLeftovers)
+pub(crate) fn uses_markers(node: &Node) -> bool {
+    node.voting.mode == LeadershipMode::Quorum && node.enforces(Rule::NoLeftovers)
 }
 
 /// Returns the epoch of the last complete recovery, if its marker is valid.
@@ -44,7 +37,7 @@ fn marker_epoch(registers: &Registers) -> Option<Epoch> {
 /// Deletes the merged registers from epochs before the last complete recovery, which are left over from uncommitted
 /// batches.
 pub(crate) fn delete(node: &Node, merged: &mut Registers) {
-    if !uses_markers(node, merged) {
+    if !uses_markers(node) {
         return;
     }
     let Some(epoch) = marker_epoch(merged) else { return };
@@ -61,12 +54,6 @@ pub(crate) fn has_marker(registers: &Registers, epoch: Epoch) -> bool {
 /// Returns the write that marks this epoch's recovery as complete.
 pub(crate) fn recovery_marker(epoch: Epoch) -> Put {
     Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&epoch).ok().map(Value::from) }
-}
-
-/// Returns the marker that an active leader must write when it raises the cluster version to `version`, if it recovered
-/// under a version without markers.
-pub(crate) fn marker_for_version_increase(node: &Node, epoch: Epoch, version: u8) -> Option<Put> {
-    (uses_markers_at(node, version) && !has_marker(node.acceptor.registers(), epoch)).then(|| recovery_marker(epoch))
 }
 
 #[cfg(test)]

@@ -147,21 +147,6 @@ fn standalone_agents_that_kept_their_data_report_a_cluster_mismatch() {
 }
 
 #[test]
-fn tombstones_are_kept_until_all_voters_support_the_watermark() {
-    let mut three = cluster_with_leader();
-    let mut mixed = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
-    mixed.get_mut(&id("a3")).unwrap().versions.max = 2;
-    three[0].1.handle_members(mixed, at(Duration::ZERO));
-    write_all(&mut three, 0..6_000, Some(b"a task"));
-    write_all(&mut three, 0..6_000, None);
-    assert_eq!(three[0].1.tombstone_count(), 6_000);
-    let upgraded = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
-    three[0].1.handle_members(upgraded, at(Duration::ZERO));
-    deliver_messages(&mut three, at(Duration::ZERO));
-    assert!(three.iter().all(|(_, machine)| machine.tombstone_count() == 0));
-}
-
-#[test]
 fn an_implausible_promised_epoch_does_not_depose_the_leader() {
     let mut three = cluster_with_leader();
     let refuse = Body::Refuse {

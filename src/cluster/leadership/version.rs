@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use quorate_proto::message::{Put, RejectReason, VOTERS_KEY, Value, Voter};
-use quorate_proto::{Epoch, MemberId, WriteVersion};
+use quorate_proto::{MemberId, WriteVersion};
 
 use super::node::Node;
 use super::node::acceptor::Rejection;
@@ -17,31 +17,19 @@ use super::node::peer::is_live;
 use super::registers::{Registers, VERSION_KEY};
 use super::{Rule, registers};
 use crate::member::MemberState;
+use crate::output::Event;
 use crate::settings::LeadershipMode;
 use crate::version::{NEWEST, OLDEST};
-
-/// Every leader of version 5 writes a register with this prefix, and no leader of version 1 does. Neither stores a version.
-const VERSION_5_KEY_PREFIX: &str = "epochs/";
 
 /// Returns the version that an agent announces. The configuration can cap it, but not below the stored version.
 pub(crate) fn announced(configured: u8, registers: &Registers) -> u8 {
     configured.max(registers::version(registers).unwrap_or(OLDEST)).min(NEWEST)
 }
 
-/// Returns the stored version (`alive` mode stores none). `version_before_increase` is the version that remains in
-/// effect until an increase is committed.
-pub(crate) fn stored(node: &Node, version_before_increase: Option<u8>) -> u8 {
+/// Returns the cluster version. `version_before_increase` is the version that remains in effect until an increase is
+/// committed. `alive` mode stores none, and uses the lowest version of its members.
+pub(crate) fn current(node: &Node, version_before_increase: Option<u8>) -> u8 {
     if is_stored(node) { version_before_increase.unwrap_or_else(|| on_disk(node)) } else { lowest_member_version(node) }
-}
-
-/// Returns the effective cluster version. A majority of older voters could elect a leader on its own, so its version
-/// overrides the stored one (V4).
-pub(crate) fn effective(node: &Node, version_before_increase: Option<u8>) -> u8 {
-    let stored = stored(node, version_before_increase);
-    let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
-    let versions = || voters.iter().filter_map(|voter| voter_version(node, voter));
-    let is_majority = |version: &u8| versions().filter(|other| other <= version).count() > voters.len() / 2;
-    versions().filter(|version| *version < stored).filter(is_majority).min().unwrap_or(stored)
 }
 
 fn is_stored(node: &Node) -> bool {
@@ -71,25 +59,25 @@ fn voter_version(node: &Node, voter: &Voter) -> Option<u8> {
     member_version(node, &voter.id).filter(|_| !is_other_instance)
 }
 
-/// Returns the highest version that these voters and all live members support (V1). `fallback` is assumed for an
-/// unknown voter.
-fn highest_common_version(node: &Node, voters: &[Voter], fallback: u8) -> u8 {
-    let voters = voters.iter().map(|voter| voter_version(node, voter).unwrap_or(fallback));
+/// Returns the highest version that these voters and all live members support (V1), but at least [`OLDEST`]. An unknown
+/// voter counts as that version.
+fn highest_common_version(node: &Node, voters: &[Voter]) -> u8 {
+    let voters = voters.iter().map(|voter| voter_version(node, voter).unwrap_or(OLDEST));
     let live = node.peers.iter().filter(|(_, peer)| is_live(peer.state));
-    voters.chain(live.map(|(_, peer)| peer.versions.max)).fold(node.version, u8::min)
+    voters.chain(live.map(|(_, peer)| peer.versions.max)).fold(node.version, u8::min).max(OLDEST)
 }
 
 /// Whether this member is known to be older than the stored version.
 pub(crate) fn is_too_old(node: &Node, id: &MemberId) -> bool {
-    is_stored(node) && member_version(node, id).is_some_and(|version| version < on_disk(node))
+    is_stored(node) && member_version(node, id).is_some_and(|version| Some(version) < node.acceptor.version())
 }
 
-/// Rejects a claimant that is older than the cluster version (V3), using only reasons that every release understands.
+/// Rejects a claimant that is older than the cluster version (V3).
 pub(crate) fn check_claimant(node: &Node, claimant: &MemberId) -> Result<(), Rejection> {
     if is_too_old(node, claimant) {
         return Err(Rejection { reason: RejectReason::NotAVoter, remaining: Duration::ZERO });
     }
-    if is_stored(node) && on_disk(node) > OLDEST && member_version(node, claimant).is_none() {
+    if is_stored(node) && node.acceptor.version().is_some() && member_version(node, claimant).is_none() {
         // Gossip will report the claimant's version shortly.
         return Err(Rejection { reason: RejectReason::Quiet, remaining: node.timing.retry });
     }
@@ -101,24 +89,35 @@ pub(crate) fn is_too_old_for(node: &Node, merged: &Registers) -> bool {
     is_stored(node) && registers::version(merged).is_some_and(|version| version > node.version)
 }
 
-/// Returns the earliest time for a new cluster's first claim, which waits briefly for gossip to report all initial
-/// voters. The leader would otherwise start at the oldest version, and store its first values unencrypted.
-pub(crate) fn first_claim_at(node: &Node, leaderless_since: Option<Duration>) -> Duration {
-    let is_new = is_stored(node) && node.acceptor.promised_epoch() == Epoch(0);
-    let has_unknown_voter = is_new && node.voters().iter().any(|voter| member_version(node, &voter.id).is_none());
-    let since = leaderless_since.filter(|_| has_unknown_voter);
-    since.map_or(Duration::ZERO, |since| since + node.timing.grant)
+/// Whether a claim may count this voter's grant. A recovery raises the version to at least [`OLDEST`] for good, so until
+/// then, gossip must confirm that the voter supports it (V4).
+pub(crate) fn accepts_grant(node: &Node, merged: &Registers, voter: &MemberId) -> bool {
+    !is_stored(node) || registers::version(merged) >= Some(OLDEST) || member_version(node, voter) >= Some(OLDEST)
+}
+
+/// Returns the event that stops this agent if the cluster and a live member are both below [`OLDEST`] (V4). As the
+/// leader, it would leave such members unable to lead. `cluster_version` must be current, because a disk can be stale.
+pub(crate) fn unsupported_cluster(node: &Node, cluster_version: Option<u8>) -> Option<Event> {
+    if cluster_version >= Some(OLDEST) {
+        return None;
+    }
+    let old_members = node.peers.iter().filter(|(_, peer)| is_live(peer.state) && peer.versions.max < OLDEST);
+    let old_members: Vec<String> = old_members.map(|(id, peer)| format!("{id} has {}", peer.versions.max)).collect();
+    (!old_members.is_empty()).then(|| Event::Fatal {
+        text: format!(
+            "this release needs cluster version {OLDEST} or later on every running agent, but {}; upgrade all agents, \
+             including this one, to 0.8.0 first and remove any `version` from their `cluster` blocks there, or stop all \
+             agents before you start this release (docs/upgrading.md)",
+            old_members.join(", ")
+        ),
+    })
 }
 
 /// Raises the version as part of the recovery, so that a new leader acts under it from the start (V2).
 pub(crate) fn raise_during_recovery(node: &Node, merged: &mut Registers) {
     let Some((_, voters, _)) = registers::voters(merged, node.rules) else { return };
-    let stored = registers::version(merged);
-    // A cluster of version 5 must not lose its features because a voter is offline during the upgrade.
-    let was_version_5 = || merged.keys().any(|key| key.starts_with(VERSION_5_KEY_PREFIX));
-    let common_version =
-        highest_common_version(node, &voters.0, stored.unwrap_or_else(|| if was_version_5() { 5 } else { OLDEST }));
-    if is_stored(node) && stored < Some(common_version) {
+    let common_version = highest_common_version(node, &voters.0);
+    if is_stored(node) && registers::version(merged) < Some(common_version) {
         let write_version = merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);
         merged.insert(VERSION_KEY.to_owned(), (write_version, Some(Value::from(vec![common_version]))));
     }
@@ -130,7 +129,7 @@ pub(crate) fn possible_raise(node: &Node) -> Option<(u8, u8)> {
     if from >= node.version || !is_stored(node) {
         return None;
     }
-    Some((from, highest_common_version(node, &node.voters(), from))).filter(|(from, to)| to > from)
+    Some((from, highest_common_version(node, &node.voters()))).filter(|(from, to)| to > from)
 }
 
 /// The write that raises the version.

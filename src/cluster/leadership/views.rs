@@ -15,7 +15,6 @@ use super::restore::LostCluster;
 use super::voters::{former, readiness, swap};
 use super::{DeathNotification, Leadership, ReleasedEpochs};
 use super::{PastLeaders, lower_ids, version};
-use crate::Feature;
 use crate::Now;
 use crate::RunSuccess;
 use crate::durable::Durable;
@@ -170,15 +169,9 @@ impl Leadership {
         self.node.version
     }
 
-    /// Returns the stored cluster version, excluding a leader's uncommitted increase. `alive` mode stores none, and
-    /// uses the lowest member version.
-    pub fn stored_version(&self) -> u8 {
-        version::stored(&self.node, self.election.leader_state().and_then(LeadershipTerm::version_before_increase))
-    }
-
-    /// Returns the effective cluster version, which a majority of older voters lowers (V4).
+    /// Returns the cluster version, excluding a leader's uncommitted increase.
     pub fn version(&self) -> u8 {
-        version::effective(&self.node, self.election.leader_state().and_then(LeadershipTerm::version_before_increase))
+        version::current(&self.node, self.election.leader_state().and_then(LeadershipTerm::version_before_increase))
     }
 
     /// The durable state, including changes that are not on disk yet. For the simulator's checkers and the views.
@@ -193,7 +186,7 @@ impl Leadership {
 
     /// Whether this member has followed the promised epoch from its beginning, or has caught up with it since.
     pub fn has_caught_up(&self) -> bool {
-        self.node.acceptor.applied() > Seq(0)
+        self.node.acceptor.has_caught_up()
     }
 
     /// Whether the local disk is full, hung or not writable.
@@ -232,8 +225,7 @@ impl Leadership {
     /// Returns the message that reports a successful run, and the voter addresses to send it to.
     pub fn success_message(&self, RunSuccess { run, ticket }: RunSuccess) -> (Message, Vec<SocketAddr>) {
         let body = Body::RunSucceeded { run: run.into_bytes(), ticket };
-        let is_allowed = self.version() >= Feature::LateSuccess.since();
-        let voters = self.node.voter_addrs(&self.node.quorum()).into_iter().filter(|_| is_allowed);
+        let voters = self.node.voter_addrs(&self.node.quorum()).into_iter();
         (Message { header: self.node.header(), body }, voters.map(|(_, addr)| addr).collect())
     }
 }

@@ -135,7 +135,12 @@ fn version(cluster: &RawCluster, problems: &mut Diagnostics) -> u8 {
     let Some(version) = &cluster.version else { return NEWEST };
     if !(OLDEST..=NEWEST).contains(&version.value) {
         let message = format!("cluster `version` must be {OLDEST} to {NEWEST}");
-        let help = "use the cluster version of the release that you may downgrade to (docs/upgrading.md), or omit it";
+        let help = if version.value < OLDEST {
+            "remove `version`. For a rolling upgrade, first remove it on release 0.8.0 and restart each agent there \
+             (docs/upgrading.md)"
+        } else {
+            "use the cluster version of the release that you may downgrade to (docs/upgrading.md), or remove it"
+        };
         problems.add(Diagnostic::error(message).at(&version.span, "not supported by this release").help(help));
     }
     version.value.clamp(OLDEST, NEWEST)

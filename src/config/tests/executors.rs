@@ -105,9 +105,9 @@ fn the_executor_mode_is_validated_and_members_mode_requires_quorum() {
 fn the_cluster_version_can_be_pinned_to_a_supported_version() {
     let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} gossip {{}} }} }}");
     let version = |inner: &str| good(&cluster(inner)).cluster.expect("a cluster").cluster.version;
-    assert_eq!((version("version = 1"), version("")), (1, quorate_cluster::version::NEWEST));
-    for wrong in ["version = 0", "version = 200"] {
-        assert!(bad(&cluster(wrong))[0].contains("cluster `version` must be 1 to"), "{wrong}");
+    assert_eq!((version("version = 11"), version("")), (11, quorate_cluster::version::NEWEST));
+    for wrong in ["version = 0", "version = 10", "version = 200"] {
+        assert!(bad(&cluster(wrong))[0].contains("cluster `version` must be 11 to"), "{wrong}");
     }
 }
 

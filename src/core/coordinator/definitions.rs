@@ -71,7 +71,7 @@ pub(super) fn leader_info(state: &State) -> LeaderInfo {
     let epoch = state.recorder.epoch().unwrap_or_default().0;
     let origin = RevisionOrigin { agent: agents.leader.clone(), instance, epoch, at, cause: RevisionCause::First };
     let may_store = state.view.version.allows(Feature::Revisions) || state.term.definitions.stores_full_revisions;
-    let reader_version = state.term.definitions.stores_full_revisions.then_some(state.view.version.stored);
+    let reader_version = state.term.definitions.stores_full_revisions.then_some(state.view.version.number);
     LeaderInfo { agents, origin, stores_modules: may_store && !uses_local_config(state), reader_version }
 }
 
@@ -103,8 +103,8 @@ pub(super) fn handle_view(state: &mut State) {
         store_reporters(state);
     }
     let definitions = &mut state.term.definitions;
-    if definitions.stores_full_revisions && definitions.cluster_version < state.view.version.stored {
-        definitions.cluster_version = state.view.version.stored;
+    if definitions.stores_full_revisions && definitions.cluster_version < state.view.version.number {
+        definitions.cluster_version = state.view.version.number;
         state.reconciler(&leader_info(state)).handle_version_raised();
     }
 }

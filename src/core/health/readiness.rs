@@ -47,7 +47,7 @@ impl EligibilityGate {
     /// Creates the gate from the first view of a process.
     pub fn new(view: &View, role: AgentRole) -> Self {
         // The last agent of an upgrade raises the version itself, so its stored version counts.
-        let is_upgrading = view.formed && view.version.stored < Feature::PublishedHealth.since();
+        let is_upgrading = view.formed && view.version.number < Feature::PublishedHealth.since();
         if role == AgentRole::Witness || view.mode == LeadershipMode::Alive || is_upgrading {
             Self::Open
         } else if view.formed {

@@ -143,7 +143,7 @@ fn the_gate_waits_for_the_first_checks_unless_the_agent_is_exempt() {
         EligibilityGate::new(first, role).check(now, &record, None, ExpectedWork::All).is_some()
     };
     let mut older = view.clone();
-    (older.version.number, older.version.stored) = (8, 8);
+    older.version.number = 8;
     assert!(waits(&view, AgentRole::Agent, &view));
     assert!(!waits(&view, AgentRole::Witness, &view));
     assert!(!waits(&View { formed: false, ..view.clone() }, AgentRole::Agent, &view), "it bootstraps the cluster");

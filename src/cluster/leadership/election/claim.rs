@@ -24,7 +24,7 @@ use crate::collections::Collect as _;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::registers::Registers;
-use crate::leadership::{Rule, Rules, registers};
+use crate::leadership::{Rule, Rules, registers, version};
 use crate::lease::Lease;
 use crate::output::Event;
 use crate::settings::{LeadershipMode, LeaseTiming};
@@ -399,6 +399,7 @@ impl Claiming {
             entry.is_merged()
                 && (entry.voters_version <= latest_version || !node.enforces(Rule::HighestVoterSet))
                 && quorum.contains(id, entry.instance)
+                && version::accepts_grant(node, &self.merged, id)
         };
         let merged_voters: BTreeSet<MemberId> =
             self.responses.iter().filter(is_countable).map(|(id, _)| id.clone()).collect_set();

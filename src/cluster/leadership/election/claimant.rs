@@ -32,7 +32,7 @@ use crate::Now;
 use crate::collections::Collect as _;
 use crate::leadership::leading::LeadershipTerm;
 use crate::leadership::node::{AfterPersist, Node};
-use crate::leadership::{Rule, restore, version};
+use crate::leadership::{Rule, registers, restore, version};
 use crate::output::Event;
 
 /// The maximum backoff after a rejection, in local lease durations. Other agents may grant longer leases.
@@ -211,6 +211,9 @@ impl Election {
         } else if version::is_too_old_for(node, &claiming.merged) {
             self.succession.withdraw_temporarily(node, now);
             self.fail_claim(node, "this agent is too old for the cluster version: upgrade it", node.timing.grant, now);
+        } else if let Some(fatal) = version::unsupported_cluster(node, registers::version(&claiming.merged)) {
+            self.fail_claim(node, "a live member is too old for this release", node.timing.grant, now);
+            node.outputs.event(fatal);
         } else if restore::needs_higher_epoch(node, claiming.epoch, &claiming.merged) {
             self.fail_claim(node, "a restored snapshot needs a higher epoch", Duration::ZERO, now);
         } else {

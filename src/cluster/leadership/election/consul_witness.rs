@@ -46,20 +46,20 @@ mod state;
 pub(crate) mod status;
 
 use quorate_proto::codec;
-use quorate_proto::message::{Put, Value, Voter, Voters};
+use quorate_proto::message::{Put, Value, Voters};
 
 pub(crate) use self::state::ConsulWitness;
 use self::state::{Failure, LastRead, PendingRequest, Purpose};
 use super::{Election, Role};
+use crate::Now;
 use crate::consul_witness::WitnessContents;
 use crate::consul_witness::WitnessResponse;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::registers::CONSUL_WITNESS_KEY;
-use crate::leadership::{Output, Rule, version};
+use crate::leadership::{Output, Rule};
 use crate::output::Event;
 use crate::settings::LeadershipMode;
-use crate::{Feature, Now};
 
 /// The request timeout, in lease durations.
 const REQUEST_TIMEOUT_LEASES: u32 = 2;
@@ -160,15 +160,8 @@ pub(crate) fn advance(node: &mut Node, election: &mut Election, now: Now) {
 /// As the leader, records whether the witness is in effect and since when, so that both voters agree on it (K7).
 fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now) {
     let Role::Leading(leader_state) = &election.role else { return };
-    // An older voter does not know the special rules for changing the voters.
-    let supports_witness =
-        |v: &Voter| v.id == node.me.id || node.peers.get(&v.id).is_some_and(|peer| peer.versions.has_consul_witness());
-    let is_allowed =
-        || version::effective(node, leader_state.version_before_increase()) >= Feature::ConsulWitness.since();
     let is_in_use = node.uses_consul_witness();
-    let is_supported =
-        node.voters().len() <= 2 && (is_in_use || is_allowed() && node.voters().iter().all(supports_witness));
-    let should_enable = election.consul_witness.configured && is_supported;
+    let should_enable = election.consul_witness.configured && node.voters().len() <= 2;
     let is_unchanged = should_enable == is_in_use && !(should_enable && election.consul_witness.needs_generation(node));
     if !leader_state.writes().has_committed_all() || node.is_solo || is_unchanged {
         return;

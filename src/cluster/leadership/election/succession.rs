@@ -142,7 +142,6 @@ impl Succession {
             return self.withdrawn.get(&node.me.id).and_then(|withdrawal| withdrawal.expires_at);
         };
         let earliest = node.acceptor.lease_until().max(node.acceptor.quiet_until()).max(self.backoff_until);
-        let earliest = earliest.max(version::first_claim_at(node, self.leaderless_since));
         // A live member may be unable to reach a majority. If the lowest ID does not succeed, the next one tries after
         // a delay.
         let rank_delay = if rank == 0 {

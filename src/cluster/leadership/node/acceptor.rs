@@ -320,6 +320,11 @@ impl Acceptor {
         self.applied.last_contiguous
     }
 
+    /// Whether this member has followed the promised epoch from its beginning, or has caught up with it since.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.applied() > Seq(0)
+    }
+
     /// Whether a correct member can have reached this epoch. A new data directory with no promise and no voter set has
     /// no baseline, so it trusts the leader of the cluster that it joins.
     pub(crate) fn is_plausible(&self, epoch: Epoch) -> bool {

@@ -45,13 +45,12 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use quorate_proto::message::{Put, TombstoneWatermark, VOTERS_KEY};
-use quorate_proto::{MemberId, Seq, WriteVersion};
+use quorate_proto::{Seq, WriteVersion};
 
 use super::writes::Writes;
-use crate::Feature;
 use crate::leadership::node::Node;
 use crate::leadership::voters;
-use crate::leadership::{Rule, registers, version};
+use crate::leadership::{Rule, registers};
 use crate::output::Event;
 use crate::settings::LeadershipMode;
 
@@ -86,16 +85,10 @@ enum Stage {
 }
 
 impl TombstoneCollector {
-    /// Advances to the next write, and returns a batch that the caller must write immediately. For
-    /// `version_before_increase`, see [`version::stored`].
-    pub(crate) fn next_batch(
-        &mut self,
-        node: &mut Node,
-        writes: &Writes,
-        version_before_increase: Option<u8>,
-    ) -> Option<Vec<Put>> {
+    /// Advances to the next write, and returns a batch that the caller must write immediately.
+    pub(crate) fn next_batch(&mut self, node: &mut Node, writes: &Writes) -> Option<Vec<Put>> {
         if self.0.is_none() {
-            self.0 = Progress::begin(node, writes, version_before_increase);
+            self.0 = Progress::begin(node, writes);
         }
         loop {
             let progress = self.0.as_mut().filter(|progress| writes.committed >= progress.wait_for_seq)?;
@@ -141,21 +134,10 @@ impl TombstoneCollector {
 }
 
 impl Progress {
-    /// Starts a collection if there are enough tombstones and every voter could still become the leader afterward.
-    fn begin(node: &Node, writes: &Writes, version_before_increase: Option<u8>) -> Option<Self> {
+    /// Starts a collection if there are enough tombstones.
+    fn begin(node: &Node, writes: &Writes) -> Option<Self> {
         let tombstone_count = node.acceptor.tombstone_count();
-        if tombstone_count < node.rules.tombstone_gc_threshold()
-            || node.voting.mode == LeadershipMode::Alive
-            || !node.rules.supports_watermark()
-        {
-            return None;
-        }
-        let supports_watermark = |id: &MemberId| {
-            node.me.id == *id || node.peers.get(id).is_some_and(|peer| peer.versions.has_tombstone_watermark())
-        };
-        let has_watermark = node.acceptor.tombstone_watermark() != TombstoneWatermark::default();
-        let is_allowed = version::effective(node, version_before_increase) >= Feature::TombstoneGc.since();
-        if !(has_watermark || is_allowed && node.voters().iter().all(|voter| supports_watermark(&voter.id))) {
+        if tombstone_count < node.rules.tombstone_gc_threshold() || node.voting.mode == LeadershipMode::Alive {
             return None;
         }
         let stage =

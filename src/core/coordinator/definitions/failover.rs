@@ -57,7 +57,7 @@ pub(in crate::coordinator) fn fail_over(mut stored: StoredTasks, module_scans: M
         agents,
         reporters,
         stores_full_revisions,
-        cluster_version: state.view.version.stored,
+        cluster_version: state.view.version.number,
         legacy_tasks: stored.legacy_tasks,
         ..Definitions::default()
     };

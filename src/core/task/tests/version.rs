@@ -15,7 +15,7 @@ fn a_task_with_approval_waits_until_the_cluster_version_supports_it() {
         world.drain();
     };
     let behind = vec![(MemberId::new("old").unwrap(), Some(1))];
-    set(&mut world, &ClusterVersion { number: 1, stored: 1, older_agents: behind });
+    set(&mut world, &ClusterVersion { number: 1, older_agents: behind });
     world.members(&["a"]);
     world.lead(1);
     assert_eq!(world.starts.iter().map(|start| start.task.as_str()).collect::<Vec<_>>(), ["plain"]);

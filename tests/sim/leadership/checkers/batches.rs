@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::cluster::Feature;
-use quorate_core::cluster::leadership::registers::{Registers, VERSION_KEY};
+use quorate_core::cluster::leadership::registers::Registers;
+use quorate_proto::WriteVersion;
 use quorate_proto::message::{Put, Value};
-use quorate_proto::{Epoch, WriteVersion};
 
 use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
@@ -23,9 +22,6 @@ pub(super) struct Batches {
     keys: BTreeMap<WriteVersion, Vec<String>>,
     /// The batch of each write. Values are unique. For deletions, only the latest per key is recorded.
     origins: BTreeMap<Vec<u8>, WriteVersion>,
-    /// The latest epoch that recovered under a cluster version without recovery markers. Such a recovery can split a
-    /// batch from an earlier epoch, so I16 does not cover those batches (R23).
-    latest_unmarked: Epoch,
 }
 
 /// Encodes a write for use as an ordered map key.
@@ -42,24 +38,12 @@ impl Batches {
     fn check_atomicity(&self, registers: &Registers) -> Result<(), CheckFailure> {
         for (key, _) in registers.iter().filter(|(_, (_, value))| value.is_some()) {
             let Some(batch) = self.origin(registers, key) else { continue };
-            if self.latest_unmarked > batch.epoch {
-                continue;
-            }
             if let Some(lacking) = self.keys[&batch].iter().find(|other| self.origin(registers, other) < Some(batch)) {
                 return Err(("I16", format!("a leader has {key} of the batch {batch}, but not {lacking}")));
             }
         }
         Ok(())
     }
-}
-
-/// Whether the cluster version guarantees the invariant.
-fn guarantees_atomicity(registers: &Registers) -> bool {
-    supports_marks(registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()))
-}
-
-fn supports_marks(version: Option<&Value>) -> bool {
-    version.and_then(|value| value.inline()?.first().copied()) >= Some(Feature::RecoveryMarker.since())
 }
 
 impl Checker for Batches {
@@ -73,11 +57,7 @@ impl Checker for Batches {
                 }
                 Ok(())
             }
-            Fact::RegisterWritten { key: VERSION_KEY, stamp, value } if !supports_marks(*value) => {
-                self.latest_unmarked = self.latest_unmarked.max(stamp.epoch);
-                Ok(())
-            }
-            Fact::Active { registers, .. } if guarantees_atomicity(registers) => self.check_atomicity(registers),
+            Fact::Active { registers, .. } => self.check_atomicity(registers),
             _ => Ok(()),
         }
     }
@@ -85,8 +65,7 @@ impl Checker for Batches {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::cluster::version::NEWEST;
-    use quorate_proto::Seq;
+    use quorate_proto::{Epoch, Seq};
 
     use super::super::finds;
     use super::*;
@@ -98,33 +77,13 @@ mod tests {
         let second = [4, 5].map(second_write);
         for (has, expected) in [(&[][..], None), (&[0, 4, 5], None), (&[0], Some("I16")), (&[0, 1, 5], Some("I16"))] {
             let puts = has.iter().copied().map(second_write);
-            let mut registers: Registers = puts.map(|put| (put.key, (stamp(9), put.value))).collect();
-            registers.insert(VERSION_KEY.to_owned(), (stamp(9), Some(Value::from(vec![NEWEST]))));
+            let registers: Registers = puts.map(|put| (put.key, (stamp(9), put.value))).collect();
             let history = [
                 Fact::Batch { stamp: stamp(1), puts: &first },
                 Fact::Batch { stamp: stamp(2), puts: &second },
                 Fact::Active { epoch: Epoch(2), registers: &registers },
             ];
             assert_eq!(finds(&mut Batches::default(), &history), expected, "{has:?}");
-        }
-    }
-
-    #[test]
-    fn only_a_later_recovery_at_an_older_cluster_version_may_split_a_batch() {
-        let stamp = |epoch| WriteVersion { epoch: Epoch(epoch), seq: Seq(1) };
-        let batch = [0, 1].map(second_write);
-        let registers = Registers::from_iter([
-            (batch[0].key.clone(), (stamp(3), batch[0].value.clone())),
-            (VERSION_KEY.to_owned(), (stamp(3), Some(Value::from(vec![NEWEST])))),
-        ]);
-        for (epoch, version, expected) in [(2, 6, None), (2, 7, Some("I16")), (1, 6, Some("I16"))] {
-            let version = Value::from(vec![version]);
-            let history = [
-                Fact::Batch { stamp: stamp(1), puts: &batch },
-                Fact::RegisterWritten { key: VERSION_KEY, stamp: stamp(epoch), value: Some(&version) },
-                Fact::Active { epoch: Epoch(3), registers: &registers },
-            ];
-            assert_eq!(finds(&mut Batches::default(), &history), expected, "{epoch} {version:?}");
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod pair;
 
+use quorate_proto::message::Voter;
 use quorate_proto::{ClusterId, MemberId, WriteVersion};
 
 use self::pair::{Pair, voter};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::message::{Process, Register, Value, Voter, Voters, encode_voters};
-use quorate_proto::{BootNonce, Epoch, Instance};
+use quorate_proto::{BootNonce, Epoch, Instance, MemberId};
 
 use super::*;
 use crate::Durable;

@@ -227,7 +227,7 @@ fn the_three_settings_wait_for_the_cluster_version() {
     let weighted = TaskSpec { inputs: vec![ModuleInput::Services(Services::Names(vec![web]))], ..command("t") };
     for (task, key) in [(ipam(), "`changes"), (slow_device(), "`refresh"), (weighted, "`weights")] {
         let mut world = World::new(vec![task]);
-        world.tasks.handle_version(&ClusterVersion { number: 9, stored: 9, older_agents: Vec::new() });
+        world.tasks.handle_version(&ClusterVersion { number: 9, older_agents: Vec::new() });
         world.lead(1);
         world.register("a:1");
         assert_eq!(world.starts, []);

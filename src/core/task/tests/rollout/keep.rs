@@ -412,7 +412,7 @@ fn the_task_runs_when_a_site_releases_its_guard_without_a_change() {
 #[test]
 fn the_setting_waits_for_the_cluster_version() {
     let mut world = World::new(vec![balancer()]);
-    world.tasks.handle_version(&ClusterVersion { number: 10, stored: 10, older_agents: Vec::new() });
+    world.tasks.handle_version(&ClusterVersion { number: 10, older_agents: Vec::new() });
     world.lead(1);
     world.register("a:1");
     assert!(world.starts.is_empty() && world.obstacle("lb", ObstacleKind::ClusterVersion).text.contains("guard_mode"));

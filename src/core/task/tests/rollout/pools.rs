@@ -269,7 +269,7 @@ fn repeated_conditions_and_inventory_filters_need_cluster_version_8() {
         }
     };
     let mut world = World::new(Vec::new());
-    world.tasks.handle_version(&ClusterVersion { number: 7, stored: 7, older_agents: Vec::new() });
+    world.tasks.handle_version(&ClusterVersion { number: 7, older_agents: Vec::new() });
     let tasks = [inventory(""), inventory("Service.Port == 1"), pool("lb", vec![on_key("fra"), on_key("ams")])];
     assert_eq!(tasks.map(|task| world.tasks.view().check_version(&task).is_ok()), [true, false, false]);
 }

@@ -123,7 +123,7 @@ fn a_change_replaces_a_waiting_repeat_and_gets_its_buffer_period() {
 #[test]
 fn a_command_with_repeats_waits_for_the_cluster_version() {
     let mut world = applied(vec![balancer()]);
-    world.tasks.handle_version(&ClusterVersion { number: 9, stored: 9, older_agents: Vec::new() });
+    world.tasks.handle_version(&ClusterVersion { number: 9, older_agents: Vec::new() });
     world.pass(EVERY);
     assert_eq!(world.starts, []);
     assert!(world.obstacle("lb", ObstacleKind::ClusterVersion).text.contains("`drift`"));

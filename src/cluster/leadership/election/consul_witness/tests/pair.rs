@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_proto::message::Voter;
 use quorate_proto::message::{Body, VOTERS_KEY};
 use quorate_proto::{ClusterId, Epoch, MemberId, Seq, WriteVersion};
 
