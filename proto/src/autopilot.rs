@@ -1,4 +1,4 @@
-//! Autopilot messages (version 8): probes of the network paths that replication uses, and the reports that members
+//! Autopilot messages: probes of the network paths that replication uses, and the reports that members
 //! exchange with the leader. No safety rule depends on them.
 
 use crate::bincode_derive::{Decode, Encode};
@@ -28,9 +28,9 @@ pub enum AutopilotMessage {
     Member(MemberReport),
     /// The leader's reply to a member's report.
     Leader(LeaderReport),
-    /// An agent that has not copied the cluster's data asks who has it (version 9).
+    /// An agent that has not copied the cluster's data asks who has it.
     FindData,
-    /// The reply of a member that has the data, with its voter set (version 9).
+    /// The reply of a member that has the data, with its voter set.
     HasData(Voters),
 }
 

@@ -25,27 +25,6 @@ pub struct Versions {
 impl Versions {
     /// The versions of this build.
     pub const SUPPORTED: Self = Self { min: 11, max: 12 };
-
-    /// Whether a member supports compact messages: [`crate::message::Renewal`], and a gossip Ack that identifies its
-    /// sender by a short tag.
-    pub const fn has_compact_messages(self) -> bool {
-        self.max >= 2
-    }
-
-    /// Whether a member supports the tombstone watermark ([`crate::message::TombstoneWatermark`]).
-    pub const fn has_tombstone_watermark(self) -> bool {
-        self.max >= 3
-    }
-
-    /// Whether a member supports the rules for changing voters while a Consul witness has a vote.
-    pub const fn has_consul_witness(self) -> bool {
-        self.max >= 4
-    }
-
-    /// Whether a member supports a gossip Ping that identifies its sender by a short tag instead of its full identity.
-    pub const fn has_short_pings(self) -> bool {
-        self.max >= 5
-    }
 }
 
 /// The role of an agent. A restart may change it. No safety rule depends on it.

@@ -55,7 +55,7 @@ pub struct Message {
     pub body: Body,
 }
 
-/// The compact form of [`Body::Renew`], added in version 2. See [`crate::renewal`].
+/// The compact form of [`Body::Renew`]. See [`crate::renewal`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Renewal {
     /// A hash that identifies the cluster and the sender.
@@ -495,7 +495,7 @@ pub enum Body {
         /// The latest request that the run served.
         ticket: Option<u64>,
     },
-    /// Urgent or bulk, between members that support version 8: a network probe or a health report.
+    /// Urgent or bulk: a network probe or a health report.
     Autopilot(AutopilotMessage),
 }
 

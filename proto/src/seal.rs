@@ -20,9 +20,7 @@
 //!
 //! During a rotation, a cluster has several keys in a [`Ring`]. The last byte of the session is a *hint*, a keyed hash
 //! of the other seven. It identifies the key to agents that have it, and looks random to others. A process has one
-//! session per key ([`Encryptors`]), and [`SenderKeys`] chooses the key for each peer. Older agents send eight random
-//! bytes and no hint. Their datagrams are tried with every key, subject to a rate limit
-//! ([`Decryptor::refill_attempts`]).
+//! session per key ([`Encryptors`]), and [`SenderKeys`] chooses the key for each peer.
 //!
 //! # Replays
 //!
@@ -201,13 +199,9 @@ pub struct Encryptor {
 }
 
 impl Encryptor {
-    /// Creates an encryptor. `session` must be 8 random bytes, generated at each startup and never persisted.
-    pub fn new(cluster_name: &str, key: Option<&Key>, session: [u8; 8]) -> Self {
-        Self { secret: ClusterSecret::new(cluster_name, key).session_secret(session), session, counter: 0 }
-    }
-
-    /// Creates an encryptor whose session ID ends with a hint byte, from which receivers can identify the key.
-    pub(crate) fn with_hint(cluster_name: &str, key: Option<&Key>, mut session: [u8; 8]) -> Self {
+    /// Creates an encryptor. `session` must be 8 random bytes, generated at each startup and never persisted. With a
+    /// key, the last one is replaced by the hint from which receivers identify that key.
+    pub fn new(cluster_name: &str, key: Option<&Key>, mut session: [u8; 8]) -> Self {
         let cluster_secret = ClusterSecret::new(cluster_name, key);
         if let Some(hint) = cluster_secret.hint(session) {
             session[HINT_OFFSET] = hint;
@@ -249,17 +243,12 @@ impl fmt::Debug for Encryptor {
     }
 }
 
-/// The maximum number of decryption attempts between two calls of [`Decryptor::refill_attempts`], for datagrams that do
-/// not identify their key.
-pub const DECRYPT_ATTEMPTS_MAX: u32 = 512;
-
 /// Authenticates and decrypts datagrams from any number of senders.
 pub struct Decryptor {
     cluster_name: String,
     /// One entry per key, the primary first. If encryption is disabled, a single entry without a key.
     cluster_secrets: Vec<ClusterSecret>,
     sessions: Sessions,
-    attempts_left: u32,
 }
 
 impl Decryptor {
@@ -270,12 +259,8 @@ impl Decryptor {
 
     /// Creates a decryptor that accepts any key in the keyring. `None` disables encryption.
     pub fn with_ring(cluster_name: &str, ring: Option<&Ring>) -> Self {
-        let mut this = Self {
-            cluster_name: cluster_name.to_owned(),
-            cluster_secrets: Vec::new(),
-            sessions: Sessions::default(),
-            attempts_left: DECRYPT_ATTEMPTS_MAX,
-        };
+        let mut this =
+            Self { cluster_name: cluster_name.to_owned(), cluster_secrets: Vec::new(), sessions: Sessions::default() };
         match ring {
             Some(ring) => this.set_ring(ring),
             None => this.cluster_secrets.push(ClusterSecret::new(cluster_name, None)),
@@ -287,12 +272,6 @@ impl Decryptor {
     pub fn set_ring(&mut self, ring: &Ring) {
         self.cluster_secrets = ring.keys().map(|key| ClusterSecret::new(&self.cluster_name, Some(key))).collect();
         self.sessions.retain(|fingerprint| fingerprint.is_none_or(|fingerprint| ring.contains(fingerprint)));
-    }
-
-    /// Resets the budget of decryption attempts to [`DECRYPT_ATTEMPTS_MAX`]. Call this about ten times a second. The
-    /// budget limits the work that forged datagrams cause.
-    pub fn refill_attempts(&mut self) {
-        self.attempts_left = DECRYPT_ATTEMPTS_MAX;
     }
 
     /// Verifies a datagram and returns its plaintext. Only authenticated sessions are tracked, so an attacker cannot
@@ -338,10 +317,9 @@ impl Decryptor {
     }
 
     /// Decrypts the first datagram of a session. The last byte of the session ID (the hint) identifies the key, at the
-    /// cost of one short hash per key. Older agents send no hint, so the other keys are also tried while the budget of
-    /// attempts lasts.
+    /// cost of one short hash per key.
     fn decrypt_first(
-        &mut self,
+        &self,
         session: [u8; 8],
         header: &[u8; HEADER_LEN],
         payload: &[u8],
@@ -358,14 +336,6 @@ impl Decryptor {
                 Ok(plaintext) => return Ok((plaintext, secret)),
                 Err(reason) if cluster_secret.mode() == MODE_PLAIN => return Err(reason),
                 Err(_) => {}
-            }
-        }
-        for cluster_secret in self.cluster_secrets.iter().filter(|cluster_secret| !matches_hint(cluster_secret)) {
-            let Some(remaining) = self.attempts_left.checked_sub(1) else { break };
-            self.attempts_left = remaining;
-            let secret = cluster_secret.session_secret(session);
-            if let Ok(plaintext) = secret.decrypt(header, payload) {
-                return Ok((plaintext, secret));
             }
         }
         Err(DropReason::UnknownKey)

@@ -54,7 +54,7 @@ pub(super) fn log(event: &Event) {
             info!(successor, reason, "{action} leadership");
         }
         Event::Released { epoch, holder, .. } => {
-            debug!(%epoch, member = %holder, "member's runs for this epoch exited")
+            debug!(%epoch, member = %holder, "member's runs for this epoch exited");
         }
         Event::SoloModeEntered => {
             warn!("the other agent is unreachable: continuing with the Consul witness's vote");

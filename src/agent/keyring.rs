@@ -205,11 +205,10 @@ impl KeyringService {
         let request = ApiRequest::from_member(local_id, "GET", PATH, Vec::new());
         match self.control.request(member.gossip_addr, request, MEMBER_TIMEOUT).await {
             None => MemberKeyState::Unreported("it is not responding".to_owned()),
-            Some(response) if response.status == 200 => serde_json::from_slice(&response.body).map_or_else(
+            Some(response) => serde_json::from_slice(&response.body).map_or_else(
                 |_| MemberKeyState::Unreported("its response is invalid".to_owned()),
                 MemberKeyState::Reported,
             ),
-            Some(_) => MemberKeyState::Unreported("it has an older version, which supports only one key".to_owned()),
         }
     }
 

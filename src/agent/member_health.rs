@@ -16,7 +16,7 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::health::{
     BlockedTasks, CheckFailures, ConfigReport, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages,
-    PolledMember, Shortfalls, StandbyReport, TaskScope,
+    PolledMember, StandbyReport,
 };
 use quorate_core::task::TaskName;
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
@@ -58,7 +58,7 @@ pub struct MemberHealth {
     /// Why the agent is not ready. Absent if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
-    /// The name of its local time zone. Older agents neither send nor read it.
+    /// The name of its local time zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timezone: Option<String>,
     /// The offsets of that zone in each month, in seconds.
@@ -73,29 +73,29 @@ pub struct MemberHealth {
     /// Whether the agent's disk finishes its writes, but slowly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slow_disk: bool,
-    /// Whether the agent, as the leader, passes over voters with [`Drawbacks`]. Older agents omit this.
+    /// Always `true`. A leader on release 0.8.0 ignores [`Drawbacks`] without it.
     #[serde(default)]
     pub breaks_ties: bool,
-    /// The binary's commit. Absent if unknown, or on older releases.
+    /// The binary's commit. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
-    /// The status of the agent's local task files and Terraform binary. Older agents omit this.
+    /// The status of the agent's local task files and Terraform binary.
     #[serde(default)]
     #[serde(rename = "survey")]
     pub health_report: LocalFilesReport,
-    /// Whether the agent is eligible to be the leader. Older agents omit this.
+    /// Whether the agent is eligible to be the leader.
     #[serde(default)]
     #[serde(rename = "ability")]
     pub eligibility: Eligibility,
-    /// The tasks whose requirements the agent does not meet. Older agents omit this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blocked: Option<BlockedTasks>,
-    /// The targets and windows that the agent is missing, by task. Older agents omit this.
+    /// The tasks whose requirements the agent does not meet.
+    #[serde(default)]
+    pub blocked: BlockedTasks,
+    /// The targets and windows that the agent is missing, by task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_blocks: Option<BTreeMap<TaskName, Vec<String>>>,
-    /// What the agent's latest checks could not use. Older agents omit this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outages: Option<Outages>,
+    /// What the agent's latest checks could not use.
+    #[serde(default)]
+    pub outages: Outages,
     /// The errors of failed dependency checks, by check name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "cannot_work")]
@@ -103,36 +103,28 @@ pub struct MemberHealth {
     /// The tasks prepared for standby. Absent if the agent prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyReport>,
-    /// The agent's contribution to the cluster's health. Older agents omit this.
+    /// The agent's contribution to the cluster's health.
     #[serde(default)]
-    pub report: Option<MemberReport>,
-    /// Whether a `/readyz` check fails. Older agents omit this.
+    pub report: MemberReport,
+    /// Whether a `/readyz` check fails.
     #[serde(default)]
     pub fails_readiness: bool,
-    /// The names of the agent's `notify` blocks. Older agents omit this.
+    /// The names of the agent's `notify` blocks.
     #[serde(default)]
     pub notify: Option<Vec<String>>,
-    /// What the agent has loaded from its configuration files. Older agents omit this.
+    /// What the agent has loaded from its configuration files.
     #[serde(default)]
     pub config: ConfigReport,
 }
 
 impl MemberHealth {
     /// Returns what the leader needs from a member's response.
-    fn into_polled(self, role: AgentRole, delegates_runs: bool) -> PolledMember {
-        let Self { eligibility, blocked, failed_checks, report, fails_readiness, slow_disk, breaks_ties, .. } = self;
-        let report = report.unwrap_or_else(|| {
-            let shortfalls =
-                blocked.as_ref().filter(|_| eligibility != Eligibility::Unknown).map(|blocked| Shortfalls {
-                    work: TaskScope::default().blocked_work(blocked, delegates_runs),
-                    cause: "is missing something that a task needs".to_owned(),
-                });
-            MemberReport { shortfalls, ..MemberReport::default() }
-        });
+    fn into_polled(self, role: AgentRole) -> PolledMember {
+        let Self { eligibility, blocked, failed_checks, report, fails_readiness, slow_disk, .. } = self;
         let failed_checks = failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str()));
         let failures = CheckFailures::classify(failed_checks, |error| Limit::from_error(error).is_some());
-        let drawbacks = breaks_ties.then(|| Drawbacks { has_slow_disk: slow_disk, ..Drawbacks::default() });
-        let outages = self.outages.filter(|_| report.shortfalls.is_some());
+        let drawbacks = Drawbacks { has_slow_disk: slow_disk, ..Drawbacks::default() };
+        let outages = report.shortfalls.is_some().then_some(self.outages);
         let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport {
             eligibility,
             blocked,
@@ -225,9 +217,9 @@ impl MemberHealthService {
             .filter_map(|(dependency, error)| Some((dependency.as_str().to_owned(), error?.to_owned())));
         MemberHealth {
             eligibility: findings.eligibility(health.not_ready_reason.is_some()),
-            blocked: Some(findings.blocked_tasks()),
+            blocked: findings.blocked_tasks(),
             missing_blocks: findings.missing_blocks().cloned(),
-            outages: Some(findings.outages().clone()),
+            outages: findings.outages().clone(),
             failed_checks: failed_checks.collect_map(),
             standby: findings.standby().cloned(),
             timezone: Some(zone.name),
@@ -235,7 +227,7 @@ impl MemberHealthService {
             health_score: self.metrics.health_score(),
             lease_left_ms: lease_remaining.map(|remaining| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)),
             not_ready: health.not_ready_reason.clone(),
-            report: Some(MemberReport::clone(&health.report)),
+            report: MemberReport::clone(&health.report),
             fails_readiness: health.failed_checks().next().is_some(),
             notify: Some(self.notify_blocks.clone()),
             config: ConfigReport::clone(&health.config),
@@ -264,7 +256,7 @@ impl MemberHealthService {
         let query = async |member| Some((member, self.query_member(local_id, member, ELIGIBILITY_TIMEOUT).await?));
         let responses = join_all(polled.into_iter().map(query)).await.into_iter().flatten();
         let all = responses.chain(view.member(local_id).map(|member| (member, self.local_health())));
-        all.map(|(member, health)| (member.id.clone(), health.into_polled(member.role, delegates_runs))).collect_map()
+        all.map(|(member, health)| (member.id.clone(), health.into_polled(member.role))).collect_map()
     }
 
     /// Returns this agent's response to another agent.
@@ -298,14 +290,14 @@ impl MemberHealthService {
         AllMemberHealth { members, age: Duration::ZERO }
     }
 
-    /// Asks a member what it is missing to run a command. Returns `None` if it does not respond or runs an older version.
+    /// Asks a member what it is missing to run a command. Returns `None` if it does not respond.
     pub async fn query_program(&self, member: &MemberView, body: Vec<u8>) -> Option<Vec<String>> {
         let request = ApiRequest::from_member(&self.views.borrow().observer, "POST", PROGRAM_PATH, body);
         let response = self.control.request(member.gossip_addr, request, ELIGIBILITY_TIMEOUT).await?;
         (response.status == 200).then(|| serde_json::from_slice(&response.body).ok()).flatten()
     }
 
-    /// Queries one member. Returns `None` if it does not respond or runs an older version.
+    /// Queries one member. Returns `None` if it does not respond.
     async fn query_member(&self, local_id: &MemberId, member: &MemberView, timeout: Duration) -> Option<MemberHealth> {
         let request = ApiRequest::from_member(local_id, "GET", PATH, Vec::new());
         let response = self.control.request(member.gossip_addr, request, timeout).await?;

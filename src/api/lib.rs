@@ -219,7 +219,7 @@ async fn run(
     limits: Limits,
     forwarded: mpsc::Receiver<ForwardedRequest>,
 ) -> io::Result<()> {
-    let (handle, audit) = (context.handle.clone(), context.audit.clone());
+    let handle = context.handle.clone();
     // The local administrator has a separate server, so that a flood of other requests does not affect it.
     let admin_server = admin_listener.map(|listener| {
         let context = ApiContext { is_admin_socket: true, guard: guard::Guard::new(None, &[]), ..context.clone() };
@@ -236,7 +236,7 @@ async fn run(
     // Completes only when a server stops or fails.
     tokio::select! {
         outcome = servers => outcome.map(drop),
-        () = serve_forwarded(&handle, audit.as_ref(), forwarded) => Ok(()),
+        () = serve_forwarded(&handle, forwarded) => Ok(()),
     }
 }
 

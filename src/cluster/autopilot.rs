@@ -28,7 +28,7 @@ use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::{Assessment, Leadership, Peer, registers};
 use crate::member::MemberState;
 use crate::settings::{LeadershipMode, Settings};
-use crate::{Feature, Now, View};
+use crate::{Now, View};
 
 /// The shortest interval between two probes of a path, and between two reports of a member.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -63,10 +63,6 @@ impl<'a> Context<'a> {
         self.leadership.voters().contains(&self.local_voter())
     }
 
-    fn is_enabled(self) -> bool {
-        self.leadership.local_version() >= Feature::Autopilot.since()
-    }
-
     /// Looks up a peer that is alive or suspect.
     fn live_peer(self, id: &MemberId) -> Option<(&'a MemberId, &'a Peer)> {
         self.peers.get_key_value(id).filter(|(_, peer)| matches!(peer.state, MemberState::Alive | MemberState::Suspect))
@@ -74,7 +70,7 @@ impl<'a> Context<'a> {
 
     /// The members that this agent must be able to replicate with.
     fn replication_peers(self, is_next_in_line: bool) -> Vec<(&'a MemberId, &'a Peer)> {
-        if self.settings.mode == LeadershipMode::Alive || !self.is_enabled() || !is_next_in_line && !self.is_voter() {
+        if self.settings.mode == LeadershipMode::Alive || !is_next_in_line && !self.is_voter() {
             return Vec::new();
         }
         let live_voter = |live_voter: &Voter| {
@@ -294,14 +290,10 @@ impl Autopilot {
             return self.handle_readiness_result(context, leadership.check_readiness(&context.local_voter(), now));
         }
         let recipients = match leadership.leader().and_then(|id| context.peers.get(id)) {
-            Some(leader) if !leader.has_autopilot() || !context.is_enabled() => {
-                return self.handle_readiness_result(context, Ok(()));
-            }
             Some(leader) => vec![leader],
             // A voter that cannot store the epoch follows no leader. Only the leader reads the report.
             None if leadership.has_disk_fault() => {
-                let voters = context.replication_peers(false).into_iter().map(|(_, peer)| peer);
-                voters.filter(|peer| peer.has_autopilot()).collect()
+                context.replication_peers(false).into_iter().map(|(_, peer)| peer).collect()
             }
             None => return,
         };
@@ -401,7 +393,7 @@ impl Autopilot {
         if !context.is_leader() {
             return Assessment { isolated, is_partial: true, ..Assessment::default() };
         }
-        let learners = replication_peers.iter().filter(|(id, peer)| peer.has_autopilot() && !live_voters.contains(id));
+        let learners = replication_peers.iter().filter(|(id, _)| !live_voters.contains(id));
         let failing =
             self.faults.iter().map(|fault| if fault.member == local_id { &fault.peer } else { &fault.member });
         let failing = failing.chain(self.stalled_members(context)).filter_map(|id| context.peers.get(id));

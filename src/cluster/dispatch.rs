@@ -43,8 +43,6 @@ impl Cluster {
             if has_new_revision && !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
                 let peers: BTreeMap<MemberId, Peer> = self.peers().map(|(id, peer)| (id.clone(), peer)).collect_map();
                 self.peers.clone_from(&peers);
-                let legacy_peers = peers.values().filter(|peer| !peer.versions.has_compact_messages());
-                self.renewals.set_legacy_peers(legacy_peers.map(|peer| peer.addr).collect_set());
                 self.leadership.handle_members(peers, now);
             }
             self.advance_autopilot(now);

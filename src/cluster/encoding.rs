@@ -5,7 +5,7 @@
 //! process and can resolve the tag. After any missed acknowledgment, the next renewal is sent in full. An address
 //! therefore never gets two unacknowledged short forms in a row.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use quorate_proto::message::{Message, Round};
@@ -17,8 +17,6 @@ use quorate_proto::{Epoch, codec};
 pub(super) struct Renewals {
     epoch: Epoch,
     rounds: BTreeMap<SocketAddr, Rounds>,
-    /// The addresses of members that do not understand the short form.
-    legacy_peers: BTreeSet<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
@@ -28,10 +26,6 @@ struct Rounds {
 }
 
 impl Renewals {
-    pub(super) fn set_legacy_peers(&mut self, legacy_peers: BTreeSet<SocketAddr>) {
-        self.legacy_peers = legacy_peers;
-    }
-
     /// Records an outgoing renewal. Returns whether it may use the short form.
     pub(super) fn record_sent(&mut self, to: SocketAddr, epoch: Epoch, round: Round) -> bool {
         if epoch != self.epoch {
@@ -41,7 +35,7 @@ impl Renewals {
         let use_short_form =
             round > rounds.sent && rounds.acknowledged == rounds.sent && rounds.acknowledged != Round::default();
         rounds.sent = round;
-        use_short_form && !self.legacy_peers.contains(&to)
+        use_short_form
     }
 
     /// Records a response to a renewal.

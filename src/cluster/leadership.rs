@@ -249,8 +249,8 @@ impl Leadership {
     }
 
     /// Handles traffic from an unknown agent, which is either new or belongs to a lost cluster.
-    pub fn handle_unknown_agent(&mut self, addr: SocketAddr, id: &MemberId, instance: Instance) {
-        replaced::handle_unknown_agent(&mut self.node, addr, id, instance);
+    pub fn handle_unknown_agent(&mut self, addr: SocketAddr) {
+        replaced::handle_unknown_agent(&mut self.node, addr);
     }
 
     /// Handles two live agents that gossip the same ID. Returns `false` if neither is a voter.

@@ -170,8 +170,8 @@ impl Cluster {
         self.membership
             .set_lost_instances(self.leadership.lost_clusters().iter().flat_map(|it| it.voters.iter().copied()));
         let sender = self.membership.handle_datagram(from, payload, now);
-        if let Some((id, instance)) = self.membership.take_unknown_sender() {
-            self.leadership.handle_unknown_agent(from, &id, instance);
+        if self.membership.take_unknown_sender() {
+            self.leadership.handle_unknown_agent(from);
         }
         self.process_outputs(now);
         sender

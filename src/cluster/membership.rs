@@ -140,8 +140,8 @@ struct Identities {
     owners: Owners,
     /// The data directories of lost clusters. Their datagrams are ignored.
     lost_instances: Vec<Instance>,
-    /// The sender of the last datagram, if it was not a known member.
-    unknown_sender: Option<(MemberId, Instance)>,
+    /// Whether the sender of the last datagram was not a known member.
+    has_unknown_sender: bool,
 }
 
 impl std::fmt::Debug for Membership {
@@ -203,7 +203,7 @@ impl Membership {
                 conflicts: IdConflicts::new(now.mono),
                 owners: Owners::default(),
                 lost_instances: Vec::new(),
-                unknown_sender: None,
+                has_unknown_sender: false,
             },
             stats: Stats { members: [1, 0, 0, 0], phase: Phase::Alone.as_str(), ..Stats::default() },
             stats_revision: 0,
@@ -279,9 +279,9 @@ impl Membership {
         self.identities.lost_instances.extend(instances);
     }
 
-    /// Returns the sender of the last datagram, if it was not a known member.
-    pub fn take_unknown_sender(&mut self) -> Option<(MemberId, Instance)> {
-        self.identities.unknown_sender.take()
+    /// Whether the sender of the last datagram was not a known member.
+    pub fn take_unknown_sender(&mut self) -> bool {
+        std::mem::take(&mut self.identities.has_unknown_sender)
     }
 
     /// Leaves: sends the leave four times, 50 ms apart, then outputs [`Output::Left`]. Ignores packets from now on.

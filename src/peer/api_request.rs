@@ -102,13 +102,4 @@ pub enum ForwardError {
         /// The lost leader.
         leader: MemberId,
     },
-    /// This agent has access control, and the leader's version has none. Nothing changed.
-    #[error(
-        "the leader {leader} runs a version without access control: upgrade that agent, \
-         or let it step down"
-    )]
-    LeaderTooOld {
-        /// The leader.
-        leader: MemberId,
-    },
 }

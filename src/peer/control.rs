@@ -27,13 +27,13 @@ use quorate_proto::seal::{Fingerprint, Ring, SenderKeys};
 use quorate_report::metrics::Metrics;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
 pub use self::contact::ConnectionInfo;
 pub use self::contents::Transfer;
-use self::frames::{AnonymousRequest, CALLERS_PATH, CALLERS_TIMEOUT, Frame, next_frame, write_frame};
+use self::frames::{AnonymousRequest, Frame, next_frame, write_frame};
 use self::inbound::{Inbound, lock, perform_handshake};
 use super::api_request::{ApiRequest, ApiResponse, ForwardedRequest};
 use super::gossip::command::Command;
@@ -70,10 +70,6 @@ pub struct OutgoingMessage {
     pub message: Vec<u8>,
 }
 
-/// The peer's version does not support forwarding the caller's identity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerTooOld;
-
 type PendingResponses = Arc<Mutex<BTreeMap<u64, oneshot::Sender<ApiResponse>>>>;
 
 /// The purpose of an outgoing connection. A peer has one connection for each.
@@ -90,8 +86,6 @@ enum TrafficKind {
 struct Link {
     frames: mpsc::Sender<Frame>,
     pending: PendingResponses,
-    /// Whether the peer supports [`Frame::Forward`]. Empty until the peer is probed.
-    supports_caller_identity: Arc<OnceCell<bool>>,
     /// When the first [`Control::request`] since the last response was sent, as a `Now::mono` time.
     silent_since: Arc<std::sync::Mutex<Option<Duration>>>,
 }
@@ -234,40 +228,27 @@ impl Control {
             .await
     }
 
-    /// Forwards a client's request and identity to a peer. Fails if the identity is required but the peer is too old to
-    /// accept it. Waits for the response as long as the connection is open. Notifies the peer if `abandoned` completes
-    /// first.
+    /// Forwards a client's request and identity to a peer. Waits for the response as long as the connection is open.
+    /// Notifies the peer if `abandoned` completes first.
     pub async fn forward(
         &self,
         to: SocketAddr,
         request: ApiRequest,
-        requires_identity: bool,
         abandoned: impl Future<Output = ()>,
-    ) -> Result<Option<ApiResponse>, PeerTooOld> {
+    ) -> Option<ApiResponse> {
         let link = self.link(to, TrafficKind::Requests).await;
-        let supports_identity = link.supports_caller_identity.get_or_try_init(async || {
-            let (method, target) = ("GET".to_owned(), CALLERS_PATH.to_owned());
-            let probe = AnonymousRequest { method, target, body: Vec::new(), request_id: String::new() };
-            let response = self.exchange(&link, |request_id| Frame::Request(request_id, probe), CALLERS_TIMEOUT).await;
-            response.map(|response| response.status == 200).ok_or(())
-        });
-        let make_frame: Box<dyn FnOnce(u64) -> Frame + Send> = match supports_identity.await {
-            Ok(true) => Box::new(move |request_id| Frame::Forward(request_id, request)),
-            Ok(false) if requires_identity => return Err(PeerTooOld),
-            Ok(false) => Box::new(move |request_id| Frame::Request(request_id, AnonymousRequest::new(request))),
-            Err(()) => return Ok(None),
-        };
         let sent_id = OnceLock::new();
+        let make_frame = |request_id| Frame::Forward(*sent_id.get_or_init(|| request_id), request);
         tokio::select! {
             biased;
-            response = self.exchange(&link, |request_id| make_frame(*sent_id.get_or_init(|| request_id)), Duration::MAX) => return Ok(response),
+            response = self.exchange(&link, make_frame, Duration::MAX) => return response,
             () = abandoned => {}
         }
         if let Some(request_id) = sent_id.get() {
             link.pending.lock().await.remove(request_id);
             drop(link.frames.send(Frame::Abandon(*request_id)).await);
         }
-        Ok(None)
+        None
     }
 
     async fn exchange(
@@ -305,12 +286,7 @@ impl Control {
         // Member addresses can change, so prune closed links.
         links.retain(|_, link| !link.frames.is_closed());
         let (frames, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let link = Link {
-            frames,
-            pending: PendingResponses::default(),
-            supports_caller_identity: Arc::default(),
-            silent_since: Arc::default(),
-        };
+        let link = Link { frames, pending: PendingResponses::default(), silent_since: Arc::default() };
         links.insert((to, traffic), link.clone());
         let (this, pending) = (self.clone(), link.pending.clone());
         runtime::spawn(async move {

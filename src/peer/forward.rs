@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::runtime;
-use quorate_cluster::{Feature, View};
+use quorate_cluster::View;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::api_request::{ApiRequest, ApiResponse, ForwardError};
-use super::control::{Control, PeerTooOld};
+use super::control::Control;
 
 /// Maximum number of queued requests.
 const QUEUE_CAPACITY: usize = 64;
@@ -21,8 +21,6 @@ const PREVIOUS_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct ForwardRequest {
     /// The request as this agent received it.
     pub request: ApiRequest,
-    /// Whether access control is enabled, so that the leader needs the caller's identity.
-    pub requires_identity: bool,
     /// The reason to report if there is no leader. May be empty.
     pub reason: String,
     /// Receives the response.
@@ -43,7 +41,7 @@ pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sende
 /// Forwards one request. A change can run Terraform, so this waits for the response until the leader or the connection
 /// is lost.
 async fn send(forward: ForwardRequest, control: Control, mut views: watch::Receiver<Arc<View>>) {
-    let (ForwardRequest { request, requires_identity, reason, mut reply }, view) = (forward, views.borrow().clone());
+    let (ForwardRequest { request, reason, mut reply }, view) = (forward, views.borrow().clone());
     let Some(leader) = view.members.iter().find(|m| m.leader && m.id != view.observer).cloned() else {
         let message = if reason.is_empty() { "leadership is changing".to_owned() } else { reason };
         return drop(reply.send(Err(ForwardError::NoLeader { why: message, retry_after: Duration::from_secs(1) })));
@@ -55,23 +53,10 @@ async fn send(forward: ForwardRequest, control: Control, mut views: watch::Recei
         drop(views.wait_for(|view| !is_still_leader(view)).await);
         tokio::time::sleep(PREVIOUS_LEADER_TIMEOUT).await;
     };
-    let abandoned = async {
-        if view.version.allows(Feature::AbandonedRequests) {
-            reply.closed().await;
-        } else {
-            std::future::pending::<()>().await;
-        }
-    };
     let response = tokio::select! {
-        response = control.forward(leader.gossip_addr, request, requires_identity, abandoned) => response,
+        response = control.forward(leader.gossip_addr, request, reply.closed()) => response,
         () = leader_lost => return drop(reply.send(Err(ForwardError::LeaderLost { leader: leader.id }))),
     };
-    let response = match response {
-        Err(PeerTooOld) => Err(ForwardError::LeaderTooOld { leader: leader.id }),
-        Ok(response) => {
-            let waited = clock::now().mono.saturating_sub(started_at);
-            response.ok_or(ForwardError::NoResponse { leader: leader.id, waited })
-        }
-    };
-    drop(reply.send(response));
+    let waited = clock::now().mono.saturating_sub(started_at);
+    drop(reply.send(response.ok_or(ForwardError::NoResponse { leader: leader.id, waited })));
 }

@@ -48,9 +48,10 @@ pub fn start(
             // A response may have to wait for a quorum.
             runtime::spawn(async move {
                 let response = match codec::decode_frame::<Call>(&request.body) {
-                    Ok(call @ (Call::LocalCopy { .. } | Call::LastRunFiles { .. })) => {
+                    Ok(Call::LastRunFiles { task }) => {
                         let view = executor.leases.transport.views.borrow().clone();
-                        let response = runtime::spawn_blocking(move || module_reader.respond(&call, &view)).await;
+                        let response =
+                            runtime::spawn_blocking(move || module_reader.last_run_files(&task, &view)).await;
                         response.unwrap_or_else(|error| Reply::Rejected(error.to_string()))
                     }
                     Ok(

@@ -59,6 +59,6 @@ impl Encryptors {
         let hash = blake3::keyed_hash(&self.seed, &input);
         let mut session = [0; 8];
         session.copy_from_slice(&hash.as_bytes()[..8]);
-        Encryptor::with_hint(&self.cluster_name, key, session)
+        Encryptor::new(&self.cluster_name, key, session)
     }
 }

@@ -184,7 +184,6 @@ fn any_keyring_key_decrypts_and_its_fingerprint_is_reported() {
         let opened = decryptor.decrypt(&from(&[1, 2, 3], fingerprint)).unwrap();
         assert_eq!(opened.key_fingerprint, Some(Fingerprint::from_key(&key(fingerprint))));
     }
-    assert_eq!(decryptor.attempts_left, DECRYPT_ATTEMPTS_MAX, "the hint of each session named its key");
     assert_eq!(decryptor.decrypt(&from(&[4], 4)), Err(DropReason::UnknownKey));
 }
 
@@ -218,31 +217,13 @@ fn a_reinstalled_key_gets_a_new_session_id() {
 }
 
 #[test]
-fn datagrams_without_a_key_hint_are_decrypted_within_the_attempt_budget() {
+fn only_the_key_that_the_hint_identifies_is_tried() {
     let mut decryptor = Decryptor::with_ring("edge", Some(&ring(&[1, 2])));
-    let old =
-        |session: u64| Encryptor::new("edge", Some(&key(2)), session.to_be_bytes()).encrypt(Kind::Gossip, b"").unwrap();
-    assert!(decryptor.decrypt(&old(1)).is_ok());
-    // Datagrams of unknown sessions use up the attempts.
-    for session in 10..2_010_u64 {
-        let strange = Encryptor::new("edge", Some(&key(3)), session.to_be_bytes()).encrypt(Kind::Gossip, b"").unwrap();
-        assert_eq!(decryptor.decrypt(&strange), Err(DropReason::UnknownKey));
-    }
-    assert_eq!(decryptor.attempts_left, 0);
-    assert_eq!(decryptor.decrypt(&old(2)), Err(DropReason::UnknownKey));
-    let mut known = Encryptor::new("edge", Some(&key(2)), 1_u64.to_be_bytes());
-    known.counter = 7;
-    assert!(decryptor.decrypt(&known.encrypt(Kind::Gossip, b"").unwrap()).is_ok(), "a known sender needs no attempt");
-    assert!(decryptor.decrypt(&from(&[2], 2)).is_ok(), "nor does who gives a hint");
-    decryptor.refill_attempts();
-    assert!(decryptor.decrypt(&old(2)).is_ok());
-}
-
-#[test]
-fn an_older_agent_decrypts_a_datagram_with_a_key_hint() {
-    // An older agent does not interpret the session.
-    let datagram = from(&[1, 2], 1);
-    let (header, rest) = datagram.split_first_chunk::<HEADER_LEN>().unwrap();
-    let session = header[SESSION_RANGE].try_into().unwrap();
-    assert!(ClusterSecret::new("edge", Some(&key(1))).session_secret(session).decrypt(header, rest).is_ok());
+    let hinted = Encryptor::new("edge", Some(&key(2)), SESSION_A);
+    let mut session = hinted.session;
+    session[HINT_OFFSET] ^= 1;
+    let secret = ClusterSecret::new("edge", Some(&key(2))).session_secret(session);
+    let results = [hinted, Encryptor { secret, session, counter: 0 }]
+        .map(|mut encryptor| decryptor.decrypt(&encryptor.encrypt(Kind::Gossip, b"").unwrap()).err());
+    assert_eq!(results, [None, Some(DropReason::UnknownKey)]);
 }

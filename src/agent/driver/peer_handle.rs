@@ -291,7 +291,7 @@ fn start_core(
         ),
         network: Network {
             socket,
-            encryption: Encryption::new(name, ring, rng_seeds.encryption, now.mono),
+            encryption: Encryption::new(name, ring, rng_seeds.encryption),
             addresses: Addresses::new(known_ips, advertise_addr),
             control: outgoing,
         },

@@ -138,10 +138,9 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
 /// Returns a member's failed checks. An error can name the inventory, service or secret of any task, so a scoped caller
 /// gets only the errors that are known to name none of another task's.
 pub(super) fn visible_check_errors(health: &MemberHealth, roles: &ScopedRoles) -> BTreeMap<String, String> {
-    let blocks_only_own_tasks = health.blocked.as_ref().is_some_and(|blocked| {
-        let mut tasks = blocked.as_leader.union(&blocked.as_executor).chain(blocked.unreadable_sites.keys()).peekable();
-        tasks.peek().is_some() && tasks.all(|task| roles.allows_task(Role::Read, task))
-    });
+    let blocked = &health.blocked;
+    let mut tasks = blocked.as_leader.union(&blocked.as_executor).chain(blocked.unreadable_sites.keys()).peekable();
+    let blocks_only_own_tasks = tasks.peek().is_some() && tasks.all(|task| roles.allows_task(Role::Read, task));
     let is_visible = |check: &str| {
         let is_one_of = |checks: &[Dependency]| checks.iter().any(|it| it.as_str() == check);
         roles.allows(&RequiredPermission::new(Role::Read, Scope::Global))

@@ -17,7 +17,7 @@ use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::{AnonymousPolicy, RequiredPermission, Role, Scope};
 use quorate_core::definition::duration;
-use quorate_core::health::{BlockedTasks, HealthStatus};
+use quorate_core::health::HealthStatus;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 
@@ -246,7 +246,7 @@ async fn add_health_and_history(
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),
         cannot_work: visible_check_errors(health, &roles),
-        only_pool_sources_fail: health.blocked.as_ref().is_some_and(BlockedTasks::is_only_missing_sites),
+        only_pool_sources_fail: health.blocked.is_only_missing_sites(),
         standby: health.standby.as_ref().map(|report| StandbyBody::from_report(report, |task| is_visible(&task))),
     };
     details.vitals =

@@ -64,27 +64,8 @@ impl PendingAuditLine {
     /// Creates the pending audit log entry for a direct (not forwarded) client request.
     pub(crate) fn new(context: &ApiContext, http: &HttpRequest, operation: &Operation, request: &ApiRequest) -> Self {
         let Some(trail) = &context.audit else { return Self(None) };
-        let mut pending = Self::build(trail, &context.handle, operation, request);
-        if let Some(inner) = &mut pending.0 {
-            inner.client = http.peer_addr().map(|peer| peer.ip());
-            http.method().as_str().clone_into(&mut inner.line.method);
-        }
-        pending
-    }
-
-    /// Creates the audit line for a forwarded request without a caller, from an older agent without an audit trail.
-    pub(crate) fn from_forwarded(
-        trail: Option<&AuditTrail>,
-        handle: &Handle,
-        operation: &Operation,
-        request: &ApiRequest,
-    ) -> Self {
-        let trail = trail.filter(|_| request.caller == Caller::unknown() && !operation.route.is_peer_only());
-        trail.map_or(Self(None), |trail| Self::build(trail, handle, operation, request))
-    }
-
-    fn build(trail: &AuditTrail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
-        let Call { method, query, request_id, caller, error_format, .. } = operation.call(request);
+        let handle = &context.handle;
+        let Call { query, request_id, caller, error_format, .. } = operation.call(request);
         let flags = flags(query);
         let (kind, Audit { action, details }) = classify(operation, request);
         let moved_to = (details == Details::Destination).then(|| state_move::parse_target(query).ok()).flatten();
@@ -96,7 +77,7 @@ impl PendingAuditLine {
             agent: cluster.view.observer.to_string(),
             who: identity_json(&caller.identity),
             from: caller.address.clone(),
-            method: method.to_owned(),
+            method: http.method().as_str().to_owned(),
             path: operation.route.label.to_owned(),
             action: action.to_owned(),
             task: operation
@@ -122,7 +103,7 @@ impl PendingAuditLine {
             kind,
             details,
             error_format,
-            client: None,
+            client: http.peer_addr().map(|peer| peer.ip()),
             new_value,
             is_accepted: false,
         })))

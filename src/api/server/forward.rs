@@ -6,11 +6,9 @@ use futures_util::stream;
 use quorate_agent::handle::{
     AgentRequestError, ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, ForwardRequest, ForwardedRequest, Handle,
 };
-use quorate_report::audit::AuditTrail;
 use quorate_run::state::service::PATH as STATE_PATH;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::audited::PendingAuditLine;
 use super::response::ServerResponse;
 use super::{large_state, leader, presence, stale};
 use crate::bodies::ErrorCode;
@@ -73,8 +71,8 @@ type ForwardResult = Result<Result<ApiResponse, ForwardError>, AgentRequestError
 async fn send_request(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     let (reply, response) = oneshot::channel();
     let round_trip = async {
-        let (requires_identity, reason) = (handle.authorizer.rules().is_some(), handle.cluster().view.reason.clone());
-        let forward = ForwardRequest { request: request.clone(), requires_identity, reason, reply };
+        let reason = handle.cluster().view.reason.clone();
+        let forward = ForwardRequest { request: request.clone(), reason, reply };
         handle.to_leader.send(forward).await.map_err(|_| AgentRequestError::Stopping)?;
         response.await.map_err(|_| AgentRequestError::NoResponse)
     };
@@ -123,9 +121,6 @@ pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiReq
             retry_after: Some(retry_after),
             stale_since: None,
         },
-        Ok(Err(error @ ForwardError::LeaderTooOld { .. })) => {
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call).into()
-        }
         Ok(Err(error @ ForwardError::NoResponse { .. })) => {
             ApiError::new(StatusCode::GATEWAY_TIMEOUT, error).response(&call).into()
         }
@@ -134,11 +129,7 @@ pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiReq
 }
 
 /// Handles requests that other agents forward to this one, until the channel is closed.
-pub(crate) async fn serve_forwarded(
-    handle: &Handle,
-    audit: Option<&AuditTrail>,
-    requests: mpsc::Receiver<ForwardedRequest>,
-) {
+pub(crate) async fn serve_forwarded(handle: &Handle, requests: mpsc::Receiver<ForwardedRequest>) {
     let incoming = stream::unfold(requests, async |mut requests| Some((requests.recv().await?, requests)));
     // A client request can last as long as a run, and must not block that run's state access.
     let client_permits = Semaphore::new(limits::FORWARDED_MAX);
@@ -147,15 +138,11 @@ pub(crate) async fn serve_forwarded(
             let is_state_call = request.target.starts_with(STATE_PATH);
             let _permit = if is_state_call { None } else { client_permits.acquire().await.ok() };
             let operation = Operation::from_forwarded(&request);
-            let mut audit_line = PendingAuditLine::from_forwarded(audit, handle, &operation, &request);
-            let response = match audit_line.begin(&request.body).await {
-                Ok(()) if operation.is_inspection(&request) => {
-                    Box::pin(inspect(handle, &operation, request, &mut reply)).await
-                }
-                Ok(()) => leader::respond(handle, &operation, request).await,
-                Err(rejection) => rejection,
+            let response = if operation.is_inspection(&request) {
+                Box::pin(inspect(handle, &operation, request, &mut reply)).await
+            } else {
+                leader::respond(handle, &operation, request).await
             };
-            audit_line.finish(&response).await;
             // The other agent may have stopped waiting.
             drop(reply.send(response));
         })

@@ -12,8 +12,6 @@ use quorate_proto::message::{Header, Voter, Voters};
 use quorate_proto::{Instance, MemberId, WriteVersion};
 
 use super::Context;
-use crate::Feature;
-use crate::leadership::Peer;
 use crate::member::MemberState;
 
 /// The maximum number of members that the advice lists.
@@ -38,7 +36,7 @@ impl DataSearch {
         }
         self.next_request = Some(now + period);
         self.holders.retain(|id, _| context.peers.contains_key(id));
-        let members = context.peers.values().filter(|peer| peer.state == MemberState::Alive && can_ask(context, peer));
+        let members = context.peers.values().filter(|peer| peer.state == MemberState::Alive);
         members.map(|peer| (peer.addr, AutopilotMessage::FindData)).collect()
     }
 
@@ -56,23 +54,14 @@ impl DataSearch {
 
     /// Tells the operator that this agent has no data, and where to find it.
     pub(super) fn advice(&self, context: Context<'_>) -> String {
-        let live_members = || context.peers.keys().filter_map(|id| context.live_peer(id));
-        let holders = list(live_members().filter(|(id, peer)| self.holders.get(*id) == Some(&peer.instance)));
-        let unasked = list(live_members().filter(|(_, peer)| !can_ask(context, peer)));
-        let location = match (holders, unasked) {
-            (Some(holders), _) => format!("the data is on {holders}"),
-            (None, Some(unasked)) => format!("the data may be on {unasked}"),
-            (None, None) => "no member that has the data has responded".to_owned(),
+        let live_members = context.peers.keys().filter_map(|id| context.live_peer(id));
+        let holders = live_members.filter(|(id, peer)| self.holders.get(*id) == Some(&peer.instance));
+        let holders: Vec<&str> = holders.take(LISTED_MAX).map(|(id, _)| id.as_str()).collect();
+        let location = if holders.is_empty() {
+            "no member that has the data has responded".to_owned()
+        } else {
+            format!("the data is on {}", holders.join(", "))
         };
         format!("this agent has no data, because it has not copied it from a leader yet; {location}")
     }
-}
-
-fn can_ask(context: Context<'_>, peer: &Peer) -> bool {
-    peer.versions.max.min(context.leadership.local_version()) >= Feature::DataSearch.since()
-}
-
-fn list<'a>(members: impl Iterator<Item = (&'a MemberId, &'a Peer)>) -> Option<String> {
-    let ids: Vec<&str> = members.take(LISTED_MAX).map(|(id, _)| id.as_str()).collect();
-    (!ids.is_empty()).then(|| ids.join(", "))
 }

@@ -60,7 +60,7 @@ impl Probes {
         self.paths
             .retain(|id, (generation, _)| members.iter().any(|(it, peer)| *it == id && peer.generation == *generation));
         let mut due_probes = Vec::new();
-        for (id, peer) in members.iter().filter(|(_, peer)| peer.has_autopilot()) {
+        for (id, peer) in members {
             let (_, paths) = self.paths.entry((*id).clone()).or_insert((peer.generation, Default::default()));
             for (protocol, path) in PROTOCOLS.into_iter().zip(paths).filter(|(_, path)| now >= path.next_probe) {
                 let confirmed = path.echoes > 0 && path.missed_echoes == 0;

@@ -32,7 +32,7 @@ pub(crate) fn admit(
         .zip(node.acceptor.durable.cluster)
         .is_some_and(|(remote_cluster, local_cluster)| remote_cluster != local_cluster);
     if is_foreign {
-        replaced::handle_other_cluster(node, election, addr, header, body, now);
+        replaced::handle_other_cluster(node, election, addr, body, now);
     } else if header.from.id == node.me.id {
         id_conflicts::handle_own_id(node, election, addr, header, body, now);
         return false;

@@ -39,7 +39,7 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
     } else if version::is_too_old(node, id) {
         "is too old for the cluster version"
     } else if !node.voters().contains(&member) {
-        return explain_non_voter(node, election, &member, now);
+        return explain_non_voter(node, &member, now);
     } else if let Some((leader_state, peer)) = election.leader_state().zip(peer) {
         match transfer::transfer_delay(node, &election.succession, leader_state, (id, peer), now) {
             Some(TransferDelay::Postponed(Postponement::ActiveRuns)) => {
@@ -69,16 +69,13 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
 }
 
 /// Explains why a learner has not been promoted to voter.
-fn explain_non_voter(node: &Node, election: &Election, learner: &Voter, now: Now) -> String {
-    let is_legacy = |id: &MemberId| node.peers.get(id).is_some_and(|peer| !peer.has_autopilot());
+fn explain_non_voter(node: &Node, learner: &Voter, now: Now) -> String {
     if node.assessment.failing.contains(&learner.instance) {
         CANNOT_REPLICATE.to_owned()
     } else if node.voters().iter().any(|voter| voter.id == learner.id) {
         "its previous data directory still has the vote".to_owned()
     } else if node.uses_consul_witness() {
         "has no vote: a pair with a Consul witness keeps its voters".to_owned()
-    } else if let Some(legacy_member) = election.leader.id.iter().chain([&learner.id]).find(|id| is_legacy(id)) {
-        format!("has no vote until {legacy_member} is upgraded")
     } else if let Some(lowest) = selection::lowest_voter(node).filter(|voter| voter.id < learner.id) {
         format!("has no vote while {}, which is lower still, is a voter", lowest.id)
     } else if swap::pending(node).is_some() {

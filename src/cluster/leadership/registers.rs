@@ -27,16 +27,14 @@ pub const RECOVERED_KEY: &str = "recovered";
 /// value.
 pub const INELIGIBLE_PREFIX: &str = "unable/";
 
-/// The register whose first byte is the cluster version. Agents of version 5 would encrypt it without the `access/`
-/// prefix.
+/// The register whose first byte is the cluster version. The `access/` prefix keeps it unencrypted.
 pub const VERSION_KEY: &str = "access/cluster-version";
 
-/// The register that records a voter swap in progress. The prefix keeps earlier releases from encrypting it.
+/// The register that records a voter swap in progress.
 pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
 pub const PREVIOUS_VOTERS_KEY: &str = "access/former-voters";
-/// The register that records why members left or lost their votes. Earlier releases ignore it, so it is written at every
-/// cluster version.
+/// The register that records why members left or lost their votes.
 pub const DEPARTURES_KEY: &str = "access/departures";
 
 /// The maximum number of keys, including tombstones. That many use about 10 MB of memory. A new leader compares all
@@ -106,18 +104,6 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 /// buckets that differ.
 pub(crate) fn bucket_hashes(registers: &Registers) -> Vec<[u8; 12]> {
     hash_buckets(registers, registers.keys().map(|key| bucket(key)))
-}
-
-/// Substitutes the sender's hashes for the buckets that were already received, so that older agents, which ignore the
-/// cursor, do not resend them.
-pub(crate) fn with_received_buckets(mut hashes: Vec<[u8; 12]>, received: &Registers) -> Vec<[u8; 12]> {
-    let empty_hash = truncated_hash(&blake3::Hasher::new());
-    for (local_hash, received_hash) in
-        hashes.iter_mut().zip(bucket_hashes(received)).filter(|(_, received_hash)| *received_hash != empty_hash)
-    {
-        *local_hash = received_hash;
-    }
-    hashes
 }
 
 /// Appends a pagination cursor to the bucket hashes, so that the response starts at bucket `first_bucket`.
@@ -221,22 +207,16 @@ pub(crate) fn merge(
 }
 
 /// Returns the voter set and the tombstone watermark, if their register is readable.
-pub(crate) fn voters(registers: &Registers, rules: Rules) -> Option<(WriteVersion, Voters, TombstoneWatermark)> {
+pub(crate) fn voters(registers: &Registers) -> Option<(WriteVersion, Voters, TombstoneWatermark)> {
     let (write_version, value) = registers.get(VOTERS_KEY)?;
     let (voters, watermark) = decode_voters(value.as_ref()?.inline()?).ok()?;
-    let readable = watermark == TombstoneWatermark::default()
-        || rules.supports_watermark()
-        || !rules.enforces(Rule::WatermarkWithVoters);
-    readable.then_some((*write_version, voters, watermark))
+    Some((*write_version, voters, watermark))
 }
 
 /// Deletes merged registers at or below the latest tombstone watermark, so that deleted keys cannot reappear (R22).
 pub(crate) fn delete_below_watermark(merged: &mut Registers, rules: Rules) {
-    let watermark = voters(merged, rules).map_or(WriteVersion::default(), |(_, _, watermark)| watermark.obsolete_up_to);
-    if watermark == WriteVersion::default()
-        || !rules.supports_watermark()
-        || !rules.enforces(Rule::DeleteBelowWatermark)
-    {
+    let watermark = voters(merged).map_or(WriteVersion::default(), |(_, _, watermark)| watermark.obsolete_up_to);
+    if watermark == WriteVersion::default() || !rules.enforces(Rule::DeleteBelowWatermark) {
         return;
     }
     for (key, (write_version, value)) in merged {

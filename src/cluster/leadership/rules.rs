@@ -60,9 +60,6 @@ pub enum Rule {
     WatermarkFirst,
     /// Numbers that no correct member can reach are rejected (R5).
     RejectImplausibleNumbers,
-    /// An agent without watermark support cannot decode a voter set that has one, and so cannot become the leader
-    /// (R22).
-    WatermarkWithVoters,
     /// A witness never becomes the leader, and no agent waits for it to claim.
     WitnessNeverLeads,
     /// A witness persists what it acknowledges, like any other voter.
@@ -109,9 +106,6 @@ pub struct Rules {
     /// Whether the leader serves only two learners directly, so that a small cluster has relays.
     #[cfg(feature = "testing")]
     force_relays: bool,
-    /// Whether the agent behaves like older versions without tombstone watermarks.
-    #[cfg(feature = "testing")]
-    lacks_watermark: bool,
 }
 
 impl Rules {
@@ -141,22 +135,6 @@ impl Rules {
     #[must_use]
     pub fn with_relays(self) -> Self {
         Self { force_relays: true, ..self }
-    }
-
-    /// Emulates the previous version, which has no tombstone watermark.
-    #[cfg(feature = "testing")]
-    #[must_use]
-    pub fn without_watermark(self) -> Self {
-        Self { lacks_watermark: true, ..self }
-    }
-
-    /// Whether this agent supports tombstone watermarks. Always `true` in production builds.
-    #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
-    pub(crate) fn supports_watermark(self) -> bool {
-        #[cfg(feature = "testing")]
-        return !self.lacks_watermark;
-        #[cfg(not(feature = "testing"))]
-        true
     }
 
     /// Returns the number of tombstones that triggers garbage collection.

@@ -115,7 +115,7 @@ pub(crate) fn unsupported_cluster(node: &Node, cluster_version: Option<u8>) -> O
 
 /// Raises the version as part of the recovery, so that a new leader acts under it from the start (V2).
 pub(crate) fn raise_during_recovery(node: &Node, merged: &mut Registers) {
-    let Some((_, voters, _)) = registers::voters(merged, node.rules) else { return };
+    let Some((_, voters, _)) = registers::voters(merged) else { return };
     let common_version = highest_common_version(node, &voters.0);
     if is_stored(node) && registers::version(merged) < Some(common_version) {
         let write_version = merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);

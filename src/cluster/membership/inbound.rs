@@ -74,7 +74,7 @@ impl Membership {
         let (Some(src), Some(local)) = (parsed.header.src.identity(), local_peer.identity()) else { return false };
         let is_lost = self.identities.lost_instances.contains(&src.instance);
         if is_lost || self.member(&src.id).is_none_or(|member| member.identity.instance != src.instance) {
-            self.identities.unknown_sender = Some((src.id.clone(), src.instance));
+            self.identities.has_unknown_sender = true;
         }
         if is_lost {
             return false;

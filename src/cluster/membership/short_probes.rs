@@ -42,10 +42,9 @@ impl ShortProbes {
     }
 
     fn short_form(&mut self, to: &Peer, packet: &[u8]) -> Option<Vec<u8>> {
-        let versions = to.identity()?.versions;
         match packet.first()? & (KIND_MASK | TO_ANY) {
-            ACK if versions.has_compact_messages() => replace_sender_with_tag(packet, |_| true),
-            PING if versions.has_short_pings() => {
+            ACK => replace_sender_with_tag(packet, |_| true),
+            PING => {
                 let (_, acked_generation) = self.acknowledged.remove(&to.key()).filter(|(member, _)| member == to)?;
                 replace_sender_with_tag(packet, |generation| generation == acked_generation)
             }
@@ -92,7 +91,6 @@ pub(super) fn expand(packet: &[u8], find: impl FnOnce(Tag, Generation) -> Option
 #[cfg(test)]
 mod tests {
     use foca::{Header, Message};
-    use quorate_proto::identity::Versions;
 
     use super::super::codec::Codec;
     use super::super::testing::identity;
@@ -142,21 +140,16 @@ mod tests {
         assert_eq!(probes.shorten(&to, &full), full, "the receiver has restarted");
         probes.handle_ack(&to, &Peer::new(identity("a", 4)));
         assert_eq!(probes.shorten(&to, &full), full, "the sender has a new generation");
-        let old = Peer::new(Identity { versions: Versions { min: 1, max: 4 }, ..identity("b", 6) });
-        probes.handle_ack(&old, &local);
-        assert_eq!(probes.shorten(&old, &full), full, "the receiver is too old");
     }
 
     #[test]
     fn other_messages_are_not_shortened() {
         let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
-        let old = Peer::new(Identity { versions: Versions { min: 1, max: 1 }, ..identity("b", 6) });
         let renewed = Identity { bump: 1, ..sender.clone() };
         for (sender, to, message) in [
             (&sender, &to, Message::Ping(7)),
             (&sender, &to, Message::Gossip),
             (&sender, &to, Message::IndirectAck { target: to.clone(), probe_number: 7 }),
-            (&sender, &old, Message::Ack(7)),
             (&renewed, &to, Message::Ack(7)),
         ] {
             let full = packet(sender, to, message);

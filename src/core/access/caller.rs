@@ -30,9 +30,9 @@ impl Caller {
         Self { address: "itself".to_owned(), agent, identity: Identity::Member }
     }
 
-    /// Returns a placeholder for a request that an agent forwarded without identifying the caller.
+    /// Returns a placeholder for a request from another agent that identifies no caller.
     pub fn unknown() -> Self {
-        let (address, agent) = ("an unknown address".to_owned(), "an agent of an older version".to_owned());
+        let (address, agent) = ("an unknown address".to_owned(), "another agent".to_owned());
         Self { address, agent, identity: Identity::Anonymous }
     }
 }

@@ -30,7 +30,7 @@ use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Executors;
-use crate::health::{Drawbacks, Eligibility, EligibilityReport};
+use crate::health::{Eligibility, EligibilityReport};
 use crate::records::Resignations;
 use crate::registry::TaskRegistry;
 use crate::task::TaskName;
@@ -205,7 +205,7 @@ impl EligibilityTracker {
         best
     }
 
-    /// Whether a returning member with a lower ID must wait before it gets leadership back. Older agents never report.
+    /// Whether a returning member with a lower ID must wait before it gets leadership back.
     pub(super) fn may_be_ineligible(&self, member: &MemberId, view: &View) -> bool {
         let voter = self.voter(member);
         // A learner that was just promoted is ranked with the next reports.
@@ -372,9 +372,8 @@ pub(super) fn tasks_to_place_elsewhere(
 ) -> BTreeMap<MemberId, BTreeSet<TaskName>> {
     let tasks_of = |report: &EligibilityReport| {
         let mut tasks = report.tasks_to_avoid();
-        if let Some(Drawbacks { broken_routes, .. }) =
-            report.drawbacks.as_ref().filter(|it| !it.broken_routes.is_empty())
-        {
+        let broken_routes = &report.drawbacks.broken_routes;
+        if !broken_routes.is_empty() {
             let uses_route = |name: &TaskName| {
                 registry.revision(name).is_some_and(|it| !it.spec.run.rollout.targets.is_disjoint(broken_routes))
             };

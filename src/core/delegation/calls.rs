@@ -156,8 +156,8 @@ pub enum Call {
     RevisionContent { from: ExecutorProcess, run: RunId, id: RevisionId },
     /// From an executor: the draft of revision `base` is valid. Stores its final form.
     StoreRevision { from: ExecutorProcess, run: RunId, base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
-    /// From a release 0.2 leader to any agent: requests the agent's local copy of this task.
-    LocalCopy { task: TaskName },
+    /// Never sent. Keeps the numbers of the later variants.
+    Reserved,
     /// From the leader to any agent: requests what the task's last run left in the task directory.
     LastRunFiles { task: TaskName },
     /// From an executor: the resources that the finishing attempt changed. Sent once, and may be lost.
@@ -210,8 +210,7 @@ pub enum Reply {
     NotLeader,
     /// To revision requests: the revision metadata as JSON, and the encoded [`crate::revision::RevisionContent`].
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
-    /// The named task already owns the URL that [`Call::StoreWorkspace`] claims. Agents that predate this reply never
-    /// claim a URL.
+    /// The named task already owns the URL that [`Call::StoreWorkspace`] claims.
     UrlOwnedBy(String),
     /// To [`Call::Revision`]: the task must wait for this reason, so the run stops without failing. A release 0.3
     /// executor cannot decode this reply, and keeps retrying.

@@ -141,27 +141,26 @@ pub struct Outages {
 pub struct EligibilityReport {
     /// The result of the agent's health checks.
     pub eligibility: Eligibility,
-    /// The tasks that the agent cannot run. `None` if its release does not report individual tasks.
-    pub blocked: Option<BlockedTasks>,
-    /// The tasks with a target or window that the agent is missing. `None` if it does not know yet, or its release does
-    /// not say.
+    /// The tasks that the agent cannot run.
+    pub blocked: BlockedTasks,
+    /// The tasks with a target or window that the agent is missing. `None` if it does not know yet.
     pub missing_blocks: Option<BTreeSet<TaskName>>,
     /// Why the agent's checks fail.
     pub failures: CheckFailures,
-    /// What breaks a tie with another voter. `None` if the agent's release breaks no ties.
-    pub drawbacks: Option<Drawbacks>,
-    /// What the agent's latest checks could not use. `None` during its first checks, or if its release does not say.
+    /// What breaks a tie with another voter.
+    pub drawbacks: Drawbacks,
+    /// What the agent's latest checks could not use. `None` during its first checks.
     pub outages: Option<Outages>,
 }
 
 impl EligibilityReport {
     /// Whether waiting for the agent's runs could take forever.
     pub(crate) fn runs_hang(&self) -> bool {
-        self.blocked.as_ref().is_some_and(|blocked| blocked.runs_hang)
+        self.blocked.runs_hang
     }
 
     /// Returns the tasks whose runs another member should execute.
     pub(crate) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
-        self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect_set()
+        self.blocked.as_executor.union(&self.blocked.unprepared).cloned().collect_set()
     }
 }

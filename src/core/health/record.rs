@@ -59,8 +59,8 @@ impl HealthRecord {
         for (id, polled) in round {
             self.add_report(&id, polled.report, polled.is_ready);
             let Some(mut report) = polled.eligibility else { continue };
-            if let Some((drawbacks, recorded)) = report.drawbacks.as_mut().zip(self.report(&id)) {
-                drawbacks.broken_routes.clone_from(&recorded.observations.broken_routes);
+            if let Some(recorded) = self.report(&id) {
+                report.drawbacks.broken_routes.clone_from(&recorded.observations.broken_routes);
             }
             reports.insert(id, report);
         }

@@ -176,10 +176,9 @@ fn a_broken_route_is_remembered_until_the_agent_connects_or_stops_checking() {
     for end in [Observations { reached_targets: fw(), ..Observations::default() }, Observations::default()] {
         let Sample { view, mut record } = Sample::new(&["", "", ""]);
         let mut is_broken_after = |report| {
-            let eligibility =
-                EligibilityReport { drawbacks: Some(Drawbacks::default()), ..EligibilityReport::default() };
+            let eligibility = EligibilityReport::default();
             let round = [(id(1), PolledMember { eligibility: Some(eligibility), report, is_ready: true })].into();
-            record.add_round(round, &view)[&id(1)].drawbacks.as_ref().unwrap().broken_routes == fw()
+            record.add_round(round, &view)[&id(1)].drawbacks.broken_routes == fw()
         };
         assert!(!is_broken_after(observed(down.clone())));
         assert!(is_broken_after(observed(Observations { broken_routes: fw(), ..down.clone() })));

@@ -1,7 +1,6 @@
 //! The frames on a control connection.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use quorate_core::access::Caller;
 use quorate_proto::bincode_derive::{Decode, Encode};
@@ -22,8 +21,7 @@ pub(super) enum Frame {
     Hello(SocketAddr),
     /// A control message.
     Message(Vec<u8>),
-    /// A request without its caller. It comes from the agent itself, or from a client of an agent without access
-    /// control.
+    /// A request from the agent itself.
     Request(u64, AnonymousRequest),
     /// The response to a request.
     Response(u64, ApiResponse),
@@ -35,18 +33,16 @@ pub(super) enum Frame {
     Chunk(Vec<u8>),
     /// The sender does not have the requested blob.
     BlobNotFound,
-    /// A forwarded request with its caller. Sent only to agents that support this frame: see [`CALLERS_PATH`].
+    /// A forwarded request with its caller.
     Forward(u64, ApiRequest),
-    /// The caller is no longer waiting for the response to this request. Requires cluster version 8.
+    /// The caller is no longer waiting for the response to this request.
     Abandon(u64),
 }
 
-/// The path that probes for [`Frame::Forward`] support. Older agents do not serve it.
+/// The path that release 0.8.0 requests before it sends a [`Frame::Forward`].
 pub(super) const CALLERS_PATH: &str = "/internal/callers";
-/// Timeout for the `CALLERS_PATH` probe.
-pub(super) const CALLERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request without a caller, which all agent versions support.
+/// A request without a caller.
 #[derive(Debug, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(super) struct AnonymousRequest {

@@ -35,8 +35,6 @@ impl Core {
     }
 
     fn receive_into(&mut self, buffer: &mut [u8], counters: &mut ReceiveCounters) {
-        let now = clock::now().mono;
-        self.network.encryption.refill_attempts(now);
         for _ in 0..DATAGRAMS_PER_WAKE {
             let (size, from) = match self.network.socket.recv_from(buffer) {
                 // A dual-stack socket reports IPv4 senders as IPv4-mapped addresses, but seeds and members use the

@@ -11,11 +11,12 @@ use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::local_process;
 use quorate_core::definition::spec::{TaskSpec, Work};
-use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::delegation::calls::Reply;
 use quorate_core::registry::{ModuleScan, ModuleScanRequest, ModuleScans, TaskRegistry, plain_variables};
 use quorate_core::revision::{
     Digest, ModuleSnapshot, Package, PackedModule, RevisionCause, RevisionContent, RevisionOrigin,
 };
+use quorate_core::task::TaskName;
 use quorate_proto::codec;
 use quorate_terraform::fingerprint;
 use quorate_terraform::revision::{Installation, LocalModules, PackageDigests, TerraformCli};
@@ -281,21 +282,12 @@ impl LocalModuleReader {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Responds to a leader's request for the files that a task last ran with, or a 0.2 leader's request for the hashes
-    /// of this agent's module files.
-    pub(crate) fn respond(&self, call: &Call, view: &View) -> Reply {
-        let (Some(registry), Call::LocalCopy { task } | Call::LastRunFiles { task }) = (self.registry(), call) else {
+    /// Responds to a leader's request for the files that a task last ran with.
+    pub(crate) fn last_run_files(&self, task: &TaskName, view: &View) -> Reply {
+        let Some(registry) = self.registry() else {
             return Reply::Rejected("the agent has not loaded its tasks yet".to_owned());
         };
         let Some(spec) = registry.local_spec(task) else { return Reply::Revision(None, None) };
-        if let Call::LocalCopy { .. } = call {
-            let scan = ModuleScanRequest::new(&spec, registry.entry(task))
-                .map(|it| self.scan_module(&it, false, &mut ScanCache::default()));
-            let (files, variables) = (scan.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
-            let definition = registry.local_config().machine().providers.definition(&spec);
-            let scan = serde_json::json!({"definition": definition, "variables": variables, "files": files});
-            return Reply::Revision(serde_json::to_vec(&scan).ok(), None);
-        }
         let (revision, content) = self.last_used(&spec, view).unzip();
         Reply::Revision(
             revision.and_then(|it| serde_json::to_vec(&it).ok()),

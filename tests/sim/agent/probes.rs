@@ -220,16 +220,23 @@ impl World {
         let (Probes { checks, verdict, disk_fault, is_ready, .. }, view) = (&process.probes, process.cluster.view());
         let is_unavailable = !view.formed || disk_fault.is_some() || process.coordinator.leadership().is_stopping();
         let failed = checks.results().filter_map(|(check, error)| Some((check.as_str(), error?)));
+        let breaks_ties = self.scenario.defect != Some(Defect::NoTieIsBroken);
         let eligibility = EligibilityReport {
             eligibility: checks.eligibility(is_unavailable),
-            blocked: (self.scenario.defect != Some(Defect::NoTaskIsReported)).then(|| checks.blocked_tasks()),
+            blocked: if self.scenario.defect == Some(Defect::NoTaskIsReported) {
+                BlockedTasks::default()
+            } else {
+                checks.blocked_tasks()
+            },
             missing_blocks: checks.missing_blocks().map(|blocks| blocks.keys().cloned().collect()),
-            drawbacks: (self.scenario.defect != Some(Defect::NoTieIsBroken))
-                .then(|| Drawbacks { has_slow_disk: view.has_slow_disk, ..Drawbacks::default() }),
+            drawbacks: Drawbacks { has_slow_disk: view.has_slow_disk && breaks_ties, ..Drawbacks::default() },
             failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
             outages: verdict.local_report().shortfalls.as_ref().map(|_| checks.outages().clone()),
         };
-        let report = MemberReport::clone(verdict.local_report());
+        let mut report = MemberReport::clone(verdict.local_report());
+        if !breaks_ties {
+            report.observations.broken_routes.clear();
+        }
         Some(PolledMember { eligibility: Some(eligibility), report, is_ready: *is_ready })
     }
 

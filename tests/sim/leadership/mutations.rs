@@ -144,11 +144,6 @@ fn broken_recoveries() -> Scenario {
     Scenario { name: "broken-recoveries", deletes: 40, keys: 9, small_limits: true, write_loss: 60, ..restarts() }
 }
 
-/// Two of five agents do not support tombstone watermarks, and claim as often as the others.
-fn forgetting_mixed() -> Scenario {
-    Scenario { name: "deleted-mixed", agents: 5, expect: 5, seeds: 5, old_version_agents: 2, ..forgetting() }
-}
-
 fn quick() -> Scenario {
     Scenario { name: "quick", faults_end: 40 * SECOND, must_heal: false, ..Scenario::three() }
 }
@@ -184,7 +179,6 @@ fn all() -> Vec<Mutation> {
         mutation(Rule::LeaseBeforeVoterChange, voters(), &["I6"], 4_000),
         mutation(Rule::DeleteBelowWatermark, forgetting(), &["I4", "I5"], 4_000),
         mutation(Rule::RewriteFirst, forgetting(), &["I4", "I5"], 1_000),
-        mutation(Rule::WatermarkWithVoters, forgetting_mixed(), &["I4", "I5"], 4_000),
         mutation(Rule::NoLeftovers, broken_recoveries(), &["I16"], 4_000),
         mutation(Rule::AtomicRecovery, broken_recoveries(), &["I16"], 4_000),
         mutation(

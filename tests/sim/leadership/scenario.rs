@@ -76,9 +76,6 @@ pub(crate) struct Scenario {
     pub(crate) uses_relays: bool,
     /// The percentage of the last agent's messages that contain a huge number.
     pub(crate) hostile: u32,
-    /// The number of agents, starting from the first, that run the previous version while the others consider them
-    /// upgraded.
-    pub(crate) old_version_agents: usize,
     /// A bitmask of the agents that are witnesses.
     pub(crate) witnesses: u8,
     /// Whether windows may overlap, in which case overlaps are only counted.
@@ -118,7 +115,6 @@ impl Scenario {
             small_limits: false,
             uses_relays: false,
             hostile: 0,
-            old_version_agents: 0,
             witnesses: 0,
             allow_window_overlap: false,
             must_heal: true,
@@ -253,19 +249,6 @@ impl Scenario {
         Self { name: "forgetting-large", blob_percent: 40, ..Self::forgetting() }
     }
 
-    /// Two of five agents do not support tombstone watermarks, and the others are unaware of that.
-    pub(crate) fn forgetting_mixed() -> Self {
-        Self {
-            name: "forgetting-mixed",
-            agents: 5,
-            expect: 5,
-            seeds: 5,
-            old_version_agents: 2,
-            must_heal: false,
-            ..Self::forgetting()
-        }
-    }
-
     /// Two agents and a witness with the lowest ID. Without the rule, the witness would usually be the leader.
     pub(crate) fn witness() -> Self {
         Self { name: "witness", witnesses: 0b001, ..Self::three() }
@@ -328,7 +311,6 @@ impl Scenario {
             Self::forgetting(),
             Self::forgetting_changing(),
             Self::forgetting_large(),
-            Self::forgetting_mixed(),
             Self::witness(),
             Self::witness_large(),
             Self::witness_changing(),

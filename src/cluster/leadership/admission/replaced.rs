@@ -5,19 +5,15 @@
 
 use std::net::SocketAddr;
 
-use quorate_proto::message::{Body, Header, Message, Value};
-use quorate_proto::{ClusterId, Epoch, Instance, MemberId, Seq, WriteVersion};
+use quorate_proto::message::{Body, Value};
+use quorate_proto::{ClusterId, Epoch, Seq, WriteVersion};
 
 use crate::Now;
 use crate::durable::Change;
-use crate::leadership::Output;
 use crate::leadership::election::Election;
 use crate::leadership::node::{AfterPersist, Node};
 use crate::leadership::restore::{LostCluster, REPLACED_KEY};
 use crate::output::Event;
-
-/// An upper bound on the number of epochs that a lost cluster has used since its snapshot.
-const LATER_EPOCHS_MAX: u64 = 1 << 20;
 
 /// Returns the lost clusters that this one replaced by restoring their snapshots.
 pub(crate) fn lost_clusters(node: &Node) -> &[LostCluster] {
@@ -25,34 +21,19 @@ pub(crate) fn lost_clusters(node: &Node) -> &[LostCluster] {
 }
 
 /// Handles traffic from an unknown agent, which is either new or belongs to a lost cluster.
-pub(crate) fn handle_unknown_agent(node: &mut Node, addr: SocketAddr, id: &MemberId, instance: Instance) {
+pub(crate) fn handle_unknown_agent(node: &mut Node, addr: SocketAddr) {
     let Some(restore) = node.acceptor.last_restore().filter(|restore| !restore.lost_clusters.is_empty()) else {
         return;
     };
-    let epoch = restore.lost_clusters.iter().find(|lost| lost.voters.contains(&instance)).map(|lost| lost.epoch);
     let body = Body::Replaced {
         replaced_clusters: restore.lost_clusters.iter().map(|lost| lost.id).collect(),
         epoch: restore.epoch,
     };
     node.send(addr, body);
-    // Releases at versions 1 and 5 drop that message, but stop when a newer voter set has another agent with their ID.
-    if let Some(epoch) = epoch {
-        let voters_version = WriteVersion { epoch: Epoch(epoch.0.saturating_add(LATER_EPOCHS_MAX)), seq: Seq(1) };
-        let header = Header { cluster: None, voters: voters_version, ..node.header() };
-        let body = Body::Conflict { id: id.clone(), instance: node.me.instance };
-        node.outputs.push(Output::Send { to: addr, message: Message { header, body } });
-    }
 }
 
 /// Handles a message from another cluster of this name.
-pub(crate) fn handle_other_cluster(
-    node: &mut Node,
-    election: &mut Election,
-    addr: SocketAddr,
-    header: &Header,
-    body: &Body,
-    now: Now,
-) {
+pub(crate) fn handle_other_cluster(node: &mut Node, election: &mut Election, addr: SocketAddr, body: &Body, now: Now) {
     if let Body::Replaced { replaced_clusters: lost_ids, epoch } = body {
         // If two clusters restored snapshots of the same cluster, the later restore takes precedence.
         let local_restore_epoch = node.acceptor.last_restore().map_or(Epoch(0), |restore| restore.epoch);
@@ -66,7 +47,7 @@ pub(crate) fn handle_other_cluster(
             return;
         }
     }
-    handle_unknown_agent(node, addr, &header.from.id, header.from.instance);
+    handle_unknown_agent(node, addr);
 }
 
 /// Steps down, and persists a marker that permanently excludes this data directory.

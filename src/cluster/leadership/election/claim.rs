@@ -235,7 +235,7 @@ impl Claiming {
     /// Returns all voters whose grants may count: the local set, and any newer set that arrived with a grant.
     /// Otherwise, a set that only the grantors know could never elect a leader.
     fn electorate(&self, node: &Node) -> Quorum {
-        match (node.voting.mode, node.acceptor.voters(), registers::voters(&self.merged, node.rules)) {
+        match (node.voting.mode, node.acceptor.voters(), registers::voters(&self.merged)) {
             (LeadershipMode::Quorum, Some((_, local_voters)), Some((_, merged_voters, _))) => {
                 Quorum::joint(local_voters, &merged_voters)
             }
@@ -300,10 +300,7 @@ impl Claiming {
         }
         let bucket_hashes = registers::bucket_hashes(&self.merged);
         let pull = |(addr, page): (SocketAddr, &PullPage)| {
-            let local_index = registers::with_cursor(
-                registers::with_received_buckets(bucket_hashes.clone(), &page.received),
-                page.first_bucket,
-            );
+            let local_index = registers::with_cursor(bucket_hashes.clone(), page.first_bucket);
             (addr, Body::Pull { epoch: self.epoch, round: page.round, bucket_hashes: local_index })
         };
         for (addr, body) in pages.into_iter().map(pull).collect::<Vec<_>>() {
@@ -329,7 +326,7 @@ impl Claiming {
         let Some(mut page) = response.pending_page.take_if(|page| page.round == round) else { return false };
         registers::merge(&mut page.received, values.into_iter().map(|it| (it.key, (it.version, it.value))));
         match next_bucket {
-            // An older agent may resend earlier buckets. That is not progress, so leave the retry to the timer.
+            // A page that does not advance is no progress, so leave the retry to the timer.
             Some(first_bucket) if first_bucket <= page.first_bucket => {
                 response.pending_page = Some(page);
                 return false;
@@ -424,7 +421,7 @@ impl Claiming {
         if !node.enforces(Rule::HighestVoterSet) {
             return node.acceptor.voters().map(|(_, voters)| node.majority(voters));
         }
-        let (write_version, voters, _) = registers::voters(&self.merged, node.rules)?;
+        let (write_version, voters, _) = registers::voters(&self.merged)?;
         // Wait for a voter that reports a newer set and whose registers are in flight. A voter that has sent all its
         // registers has no newer set. After half a grant, treat the response as lost. That is as safe as a lost
         // message: if the newer set was committed, every majority includes a voter that has it.

@@ -205,7 +205,7 @@ impl Acceptor {
     }
 
     fn decode_registers(&mut self) {
-        let decoded = registers::voters(&self.durable.registers, self.rules);
+        let decoded = registers::voters(&self.durable.registers);
         self.cache.watermark = decoded.as_ref().map_or(TombstoneWatermark::default(), |(_, _, watermark)| *watermark);
         self.cache.voters = decoded.map(|(write_version, voters, _)| (write_version, voters));
         let voters = self.cache.voters.as_ref().map_or(&[][..], |(_, voters)| &voters.0);
@@ -264,7 +264,6 @@ impl Acceptor {
         let existing = self.durable.registers.get_mut(key);
         let is_below_watermark = version <= self.cache.watermark.obsolete_up_to
             && key != VOTERS_KEY
-            && self.rules.supports_watermark()
             && self.rules.enforces(Rule::DeleteBelowWatermark);
         if !force && (is_below_watermark || existing.as_deref().is_some_and(|(existing, _)| *existing >= version)) {
             return None;
@@ -284,7 +283,7 @@ impl Acceptor {
     /// Removes garbage-collected registers in the same transaction that stores the new watermark (R22).
     fn collect_tombstones(&mut self, changes: &mut Vec<Change>) {
         let gc_watermark = self.cache.watermark.collected_up_to;
-        if gc_watermark <= self.cache.collected_through || !self.rules.supports_watermark() {
+        if gc_watermark <= self.cache.collected_through {
             return;
         }
         self.cache.collected_through = gc_watermark;

@@ -9,7 +9,6 @@ use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::Voter;
 use quorate_proto::{Generation, Instance, MemberId};
 
-use crate::Feature;
 use crate::member::MemberState;
 
 /// How many failures of one member are remembered. `settle` is not doubled more often than this.
@@ -38,13 +37,6 @@ pub struct Peer {
     pub versions: Versions,
     /// Whether the member is a regular agent or a witness.
     pub role: AgentRole,
-}
-
-impl Peer {
-    /// Whether this member understands autopilot's messages and finishes voter swaps.
-    pub(crate) fn has_autopilot(&self) -> bool {
-        self.versions.max >= Feature::Autopilot.since()
-    }
 }
 
 /// What autopilot knows about the members, by data directory. No safety rule depends on it.

@@ -7,11 +7,6 @@
 //! buffers them in memory, and acknowledges each part but the last on receipt, only for flow control. Once it has all
 //! parts, it stores them with the recovery marker (R23), and then acknowledges the last one. The leader counts a voter
 //! once a single process of that voter has acknowledged every part (`writes`).
-//!
-//! # Agents without support for parts
-//!
-//! Older agents store each part before they acknowledge it, so the leader's count is also correct for them. They treat
-//! the header as an invalid marker, and receive the valid one in the batch after the parts.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +33,7 @@ pub(crate) fn header(epoch: Epoch, last_seq: Seq) -> Put {
 fn split(batch: &Batch) -> Option<(&[Put], Seq)> {
     let (header, registers) = batch.entries.split_last().filter(|(header, _)| header.key == RECOVERED_KEY)?;
     let (_, epoch, last_seq): (Epoch, Epoch, Seq) = codec::decode_frame(header.value.as_ref()?.inline()?).ok()?;
-    // An older leader may write back the header of an earlier epoch like any register.
+    // A recovery may write back the header of an earlier epoch like any register.
     (epoch == batch.epoch && (Seq(1)..=last_seq).contains(&batch.seq)).then_some((registers, last_seq))
 }
 

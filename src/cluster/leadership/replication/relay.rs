@@ -16,13 +16,13 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Body, LearnerShard};
 use quorate_proto::{Epoch, MemberId, WriteVersion};
 
+use crate::Now;
 use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::node::Node;
 use crate::leadership::voters::selection;
 use crate::leadership::{Peer, version};
 use crate::member::MemberState;
 use crate::settings::LeadershipMode;
-use crate::{Feature, Now};
 
 /// The number of relays. Each one sends a quarter of what the leader would send.
 const RELAYS_MAX: usize = 4;
@@ -33,10 +33,7 @@ const FORWARDED_MAX: usize = 256;
 fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
     let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
     node.peers.iter().filter(move |(id, peer)| {
-        peer.state != MemberState::Left
-            && peer.versions.max >= Feature::Relays.since()
-            && **id != node.me.id
-            && voters.iter().all(|voter| voter.id != **id)
+        peer.state != MemberState::Left && **id != node.me.id && voters.iter().all(|voter| voter.id != **id)
     })
 }
 
@@ -67,8 +64,7 @@ pub(crate) fn appoint(
     is_current: impl Fn(&MemberId, &Peer) -> bool,
 ) -> BTreeSet<MemberId> {
     let near_max = node.rules.near_learners();
-    let relays_enabled = node.voting.mode == LeadershipMode::Quorum && node.version >= Feature::Relays.since();
-    if !relays_enabled || node.peers.iter().nth(near_max).is_none() {
+    if node.voting.mode == LeadershipMode::Alive || node.peers.iter().nth(near_max).is_none() {
         return BTreeSet::new();
     }
     let mut learners = ranked_learners(node);

@@ -33,14 +33,6 @@
 //!
 //! Steps 2 and 3 must be separate writes. Otherwise, a store could remove registers that others still have, under a
 //! watermark that no majority stores. A leader that never found this watermark could then give the store an older one.
-//!
-//! # Agents without watermark support
-//!
-//! As a leader, such an agent would resurrect old values. But it cannot decode a voter set register that has a
-//! watermark, and a claimant that cannot decode the latest voter set among its grants does not win (R7). Once anything
-//! has been collected, every majority of grants includes that register. As a voter, such an agent is harmless. The
-//! leader writes the first watermark only when the cluster version allows it and all voters support watermarks, so that
-//! each can still become the leader.
 
 use std::ops::Bound::{Excluded, Unbounded};
 

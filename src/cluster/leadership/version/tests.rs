@@ -60,7 +60,9 @@ fn store(machine: &mut Leadership, value: Vec<u8>) {
 fn stopped(versions: &[Option<u8>]) -> Machines {
     let one = |(number, version): (u8, &Option<u8>)| {
         let mut machine = machine(number, None);
-        version.iter().for_each(|version| store(&mut machine, vec![*version]));
+        if let Some(version) = version {
+            store(&mut machine, vec![*version]);
+        }
         (number, machine)
     };
     (1..).zip(versions).map(one).collect()

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_proto::message::{TombstoneWatermark, Voter, Voters};
+use quorate_proto::message::{Voter, Voters};
 use quorate_proto::{MemberId, Seq};
 
 use super::VoterChanges;
@@ -282,8 +282,6 @@ impl Selection<'_> {
     /// Returns the members that could eventually become voters.
     pub(super) fn learners<'a>(&'a self, current: &'a Voters) -> impl Iterator<Item = (Voter, &'a Peer)> {
         // Once there is a tombstone watermark, an agent without support for it could never become the leader (R22).
-        let has_no_watermark = self.node.acceptor.tombstone_watermark() == TombstoneWatermark::default();
-
         self.node
             .peers
             .iter()
@@ -293,7 +291,6 @@ impl Selection<'_> {
                     && !self.succession.has_withdrawn(id)
                     && !self.changes.leaving_voters.contains_key(*id)
                     && !self.node.assessment.failing.contains(&p.instance)
-                    && (has_no_watermark || p.versions.has_tombstone_watermark())
                     && !version::is_too_old(self.node, id)
             })
             .map(|(id, p)| (Voter { id: id.clone(), instance: p.instance }, p))
@@ -342,12 +339,11 @@ pub(crate) fn lowest_voter(node: &Node) -> Option<&Voter> {
     voters.0.iter().filter(|voter| witness::is_leader_capable(node, &voter.id)).min()
 }
 
-/// Returns the live learners with lower IDs than every non-witness voter, lowest first. Excludes older agents,
-/// which would not finish the voter swap.
+/// Returns the live learners with lower IDs than every non-witness voter, lowest first.
 pub(crate) fn lower_id_learners(node: &Node) -> impl Iterator<Item = &MemberId> {
     let lowest = lowest_voter(node);
     let lower_ids = node.peers.iter().take_while(move |(id, _)| lowest.is_some_and(|voter| **id < voter.id));
-    let live = lower_ids.filter(|(_, peer)| peer.state == MemberState::Alive && peer.has_autopilot());
+    let live = lower_ids.filter(|(_, peer)| peer.state == MemberState::Alive);
     live.map(|(id, _)| id).filter(|id| witness::is_leader_capable(node, id))
 }
 

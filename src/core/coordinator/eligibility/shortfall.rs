@@ -27,16 +27,13 @@ pub(super) fn shortfalls<'a>(
     exists: impl Fn(&str) -> bool,
 ) -> BTreeMap<&'a MemberId, Shortfall> {
     let known_reports: Vec<_> = reports.filter(|(_, report)| report.eligibility != Eligibility::Unknown).collect();
-    let blocked_lists: Vec<&BlockedTasks> =
-        known_reports.iter().filter_map(|(_, report)| report.blocked.as_ref()).collect();
-    // An older agent would appear to have no blocked tasks, and as the leader it would transfer leadership back.
-    let compares_tasks = blocked_lists.len() == known_reports.len();
+    let blocked_lists: Vec<&BlockedTasks> = known_reports.iter().map(|(_, report)| &report.blocked).collect();
     // A broken module fails on all agents, but some take longer to find that out, or do not prepare at all.
     let is_prepared_somewhere =
         |task: &&TaskName| blocked_lists.iter().any(|it| it.has_tried_all && !it.unprepared.contains(*task));
     let unprepared: BTreeSet<&TaskName> =
         blocked_lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect_set();
-    // A voter that does not report its missing targets and windows is no better than the leader.
+    // A voter that has not reported its missing targets and windows is no better than the leader.
     let leader_report = known_reports.iter().find(|(id, _)| *id == leader);
     let missing_on_leader = leader_report.and_then(|(_, report)| report.missing_blocks.as_ref());
     let count_blocked = |id: &MemberId, report: &EligibilityReport, blocked: &BlockedTasks| {
@@ -51,11 +48,11 @@ pub(super) fn shortfalls<'a>(
         tasks.into_iter().filter(|task| exists(task)).count()
     };
     let shortfall = |id: &MemberId, report: &EligibilityReport| {
-        let blocked = report.blocked.as_ref().filter(|_| compares_tasks);
-        let sites = blocked.into_iter().flat_map(|it| &it.unreadable_sites).filter(|(task, _)| exists(task));
+        let blocked = &report.blocked;
+        let sites = blocked.unreadable_sites.iter().filter(|(task, _)| exists(task));
         Shortfall {
-            cannot_decrypt: blocked.is_some_and(|blocked| blocked.cannot_decrypt),
-            tasks: blocked.map_or(0, |blocked| count_blocked(id, report, blocked)),
+            cannot_decrypt: blocked.cannot_decrypt,
+            tasks: count_blocked(id, report, blocked),
             sites: sites.map(|(_, count)| *count).fold(0, usize::saturating_add),
             fails_check: report.eligibility == Eligibility::Ineligible,
         }

@@ -180,20 +180,15 @@ fn one_blocked_task_does_not_prevent_a_leadership_transfer() {
 #[test]
 fn an_unprepared_task_moves_leadership_only_to_an_agent_known_to_have_prepared_it() {
     let report = |blocked| EligibilityReport { eligibility: Eligible, blocked, ..EligibilityReport::default() };
-    let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
+    let failed = report(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() });
     for has_tried_all in [false, true] {
-        let other = report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
+        let other = report(BlockedTasks { has_tried_all, ..BlockedTasks::default() });
         assert_eq!(successor_of("a1", [failed.clone(), other.clone(), other]).is_some(), has_tried_all);
     }
     let [cold, warm] =
-        [false, true].map(|has_tried_all| report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() })));
+        [false, true].map(|has_tried_all| report(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
     assert_eq!(successor_of("a1", [failed.clone(), cold.clone(), warm.clone()]), Some(id("a3")));
     assert_eq!(successor_of("a1", [cold, failed, warm]), None);
-    assert_eq!(
-        successor_of("a1", [missing_prerequisites(Eligible, "t"), report(None), missing_prerequisites(Eligible, "t")]),
-        None,
-        "an older release"
-    );
 }
 
 #[test]
@@ -202,14 +197,14 @@ fn a_voter_without_the_target_or_window_of_a_task_is_passed_over() {
         missing_blocks: tasks.map(|tasks| tasks.split_whitespace().map(Into::into).collect()),
         ..missing_prerequisites(Eligible, "")
     };
-    let [has, lacks, older] = [Some(""), Some("t"), None];
+    let [has, lacks, unknown] = [Some(""), Some("t"), None];
     for executors in [Executors::Leader, Executors::Members] {
         let mut leader = Leader { executors, ..Leader::new("a1") };
-        assert_eq!(leader.hear_reports([has, lacks, older].map(report), 30), [MarkIneligible(id("a2"))]);
+        assert_eq!(leader.hear_reports([has, lacks, unknown].map(report), 30), [MarkIneligible(id("a2"))]);
     }
-    assert_eq!(successor_of("a1", [lacks, older, has].map(report)), Some(id("a3")));
+    assert_eq!(successor_of("a1", [lacks, unknown, has].map(report)), Some(id("a3")));
     assert_eq!(successor_of("a1", [lacks, lacks, lacks].map(report)), None);
-    assert_eq!(successor_of("a1", [lacks, older, older].map(report)), None, "it would transfer leadership back");
+    assert_eq!(successor_of("a1", [lacks, unknown, unknown].map(report)), None, "it would transfer leadership back");
 }
 
 #[test]
@@ -222,7 +217,7 @@ fn a_delegating_leader_keeps_leadership_despite_locally_blocked_tasks() {
 fn the_voter_that_reads_the_most_sites_of_a_pool_leads() {
     let report = |count| {
         let blocked = BlockedTasks { unreadable_sites: [("t".into(), count)].into(), ..BlockedTasks::default() };
-        EligibilityReport { eligibility: Ineligible, blocked: Some(blocked), ..EligibilityReport::default() }
+        EligibilityReport { eligibility: Ineligible, blocked, ..EligibilityReport::default() }
     };
     assert_eq!(successor_of("a1", [2, 2, 1].map(report)), Some(id("a3")));
     assert_eq!(successor_of("a1", [1, 1, 1].map(report)), None);
@@ -233,7 +228,7 @@ fn missing_prerequisites(ability: Eligibility, tasks: &str) -> EligibilityReport
     let as_executor = tasks.split_whitespace().map(Into::into).collect();
     EligibilityReport {
         eligibility: ability,
-        blocked: Some(BlockedTasks { as_executor, ..BlockedTasks::default() }),
+        blocked: BlockedTasks { as_executor, ..BlockedTasks::default() },
         ..EligibilityReport::default()
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Ties {
 }
 
 impl Ties {
-    /// Compares the `tied` voters. Nobody loses if one of them is an older agent, which would give leadership back.
+    /// Compares the `tied` voters.
     pub(super) fn record_reports(
         &mut self,
         tied: &BTreeMap<&MemberId, &EligibilityReport>,
@@ -46,9 +46,7 @@ impl Ties {
         view: &View,
         now: Duration,
     ) {
-        let known: BTreeMap<_, &Drawbacks> =
-            tied.iter().filter_map(|(id, report)| Some((*id, report.drawbacks.as_ref()?))).collect_map();
-        let has_fast_disk = known.values().any(|it| !it.has_slow_disk);
+        let has_fast_disk = tied.values().any(|report| !report.drawbacks.has_slow_disk);
         let score = |id: &MemberId, drawbacks: &Drawbacks| {
             let routes = if executors == Executors::Leader { drawbacks.broken_routes.len() } else { 0 };
             let is_first = self.standing(id).was_slow_first || has_fast_disk && flagged.contains(id);
@@ -56,9 +54,9 @@ impl Ties {
             let is_slow = drawbacks.has_slow_disk && view.consul_witness.is_none();
             (routes, is_slow, is_slow && is_first)
         };
-        let scores: BTreeMap<_, _> = known.iter().map(|(id, it)| (*id, score(id, it))).collect_map();
+        let scores: BTreeMap<_, _> = tied.iter().map(|(id, report)| (*id, score(id, &report.drawbacks))).collect_map();
         let usable = scores.iter().filter(|(id, _)| view.can_replicate(id));
-        let best = usable.map(|(_, score)| score).min().filter(|_| known.len() == tied.len());
+        let best = usable.map(|(_, score)| score).min();
         let standing = |id: &MemberId, score @ (routes, _, was_slow_first): (usize, bool, bool)| {
             let drawback = best.filter(|best| score > **best).map(|(fewest_routes, ..)| {
                 if routes > *fewest_routes {

@@ -36,7 +36,7 @@ impl World {
         let promised = durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
         let now = self.hosts[host].now(self.real);
         let seed = self.rng.seed32();
-        let machine = Leadership::new(&settings, durable, BootNonce(nonce), self.rules_of(host), seed, now);
+        let machine = Leadership::new(&settings, durable, BootNonce(nonce), self.scenario_rules(), seed, now);
         self.hosts[host].contacts.fill(Contact::default());
         self.hosts[host].running = Some(Running {
             machine,
@@ -55,10 +55,9 @@ impl World {
         self.with_machine(host, |machine, now| machine.handle_seeds(seeds, address(host), now));
     }
 
-    fn rules_of(&self, host: usize) -> Rules {
+    fn scenario_rules(&self) -> Rules {
         let rules = if self.scenario.small_limits { self.rules.with_small_limits() } else { self.rules };
-        let rules = if self.scenario.uses_relays { rules.with_relays() } else { rules };
-        if host < self.scenario.old_version_agents { rules.without_watermark() } else { rules }
+        if self.scenario.uses_relays { rules.with_relays() } else { rules }
     }
 
     /// Kills the process. Unsynced writes may be lost.

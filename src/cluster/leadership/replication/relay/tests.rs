@@ -19,16 +19,11 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// The members above `newest` have the version of the last release.
-    fn new(size: u8, newest: u8) -> Self {
+    fn new(size: u8) -> Self {
         let mut machines: BTreeMap<_, _> = (1..=size).map(|number| (number, machine(number, None))).collect();
         for (number, machine) in &mut machines {
             let others: Vec<_> = (1..=size).filter(|it| it != number).map(|it| (it, MemberState::Alive)).collect();
-            let mut others = peers(&others);
-            for peer in others.values_mut().filter(|peer| peer.instance.0[0] > newest) {
-                peer.versions.max = 5;
-            }
-            machine.handle_members(others, at(Duration::ZERO));
+            machine.handle_members(peers(&others), at(Duration::ZERO));
         }
         let mut cluster = Self { machines, time: Duration::ZERO, sent: Vec::new(), deaf: None };
         cluster.run_rounds(4, |_| {});
@@ -101,7 +96,7 @@ impl TestCluster {
 #[test]
 fn the_traffic_of_the_leader_does_not_grow_with_the_learners() {
     let traffic = |size| {
-        let mut cluster = TestCluster::new(size, size);
+        let mut cluster = TestCluster::new(size);
         cluster.write("k");
         assert_eq!(cluster.without("k"), [0_u8; 0], "every member has the batch at once");
         cluster.run_rounds(8, TestCluster::all_know_the_leader);
@@ -112,7 +107,7 @@ fn the_traffic_of_the_leader_does_not_grow_with_the_learners() {
 
 #[test]
 fn learners_keep_their_leader_and_get_all_data_when_every_relay_dies() {
-    let mut cluster = TestCluster::new(30, 30);
+    let mut cluster = TestCluster::new(30);
     cluster.run_rounds(1, |_| {});
     let named = cluster.sent.iter().filter(|(.., message)| matches!(message.body, Body::Relay { .. }));
     let relays: Vec<u8> = named.map(|(_, to, _)| *to).collect();
@@ -126,7 +121,7 @@ fn learners_keep_their_leader_and_get_all_data_when_every_relay_dies() {
 
 #[test]
 fn only_the_learner_that_missed_a_batch_pulls() {
-    let mut cluster = TestCluster::new(30, 30);
+    let mut cluster = TestCluster::new(30);
     cluster.deaf = Some(9);
     cluster.write("k");
     assert_eq!(cluster.without("k"), [9]);
@@ -138,7 +133,7 @@ fn only_the_learner_that_missed_a_batch_pulls() {
 
 #[test]
 fn a_voter_with_many_keys_pulls_only_if_a_batch_stays_missing() {
-    let mut cluster = TestCluster::new(3, 3);
+    let mut cluster = TestCluster::new(3);
     for number in 0..1_000 {
         cluster.write(&format!("k{number}"));
     }
@@ -156,14 +151,4 @@ fn a_voter_with_many_keys_pulls_only_if_a_batch_stays_missing() {
     cluster.write("lost");
     cluster.run_rounds(2, |_| {});
     assert_eq!(cluster.without("lost"), [0_u8; 0]);
-}
-
-#[test]
-fn a_member_of_an_older_release_gets_everything_from_the_leader() {
-    let mut cluster = TestCluster::new(30, 29);
-    cluster.write("k");
-    cluster.run_rounds(2, TestCluster::all_know_the_leader);
-    let to_old: Vec<_> = cluster.sent.iter().filter(|(_, to, _)| *to == 30).collect();
-    assert_eq!(to_old.len(), 3, "{to_old:?}");
-    assert!(to_old.iter().all(|(_, _, it)| matches!(it.body, Body::Renew { .. } | Body::Write { .. })), "{to_old:?}");
 }

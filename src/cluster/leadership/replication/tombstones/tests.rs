@@ -127,11 +127,3 @@ fn purging_a_tombstone_before_the_watermark_commits_undoes_the_deletion() {
         assert_eq!(lives(&merged(&first, &away), "gone"), at_once);
     }
 }
-
-#[test]
-fn an_agent_without_watermark_support_cannot_read_a_voter_set_with_a_watermark() {
-    let (here, away) = forgotten();
-    let older = Rules::default().without_watermark();
-    assert!(registers::voters(&merged(&here, &away), older).is_none());
-    assert!(registers::voters(away.registers(), older).is_some(), "before there was one");
-}

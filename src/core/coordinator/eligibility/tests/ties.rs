@@ -3,6 +3,7 @@
 use quorate_proto::autopilot::{Cause, Fault};
 
 use super::*;
+use crate::health::Drawbacks;
 
 #[test]
 fn a_leader_gives_way_only_to_an_equally_eligible_voter_without_its_drawback() {
@@ -15,7 +16,6 @@ fn a_leader_gives_way_only_to_an_equally_eligible_voter_without_its_drawback() {
         (["route", "route", "route"], None),
         (["slow", "route", "route"], None),
         (["slow route", "blocked", "blocked"], None),
-        (["slow", "", "older"], None),
     ] {
         let mut leader = Leader::new("a1");
         leader.hear_reports(voters.map(voter), 30);
@@ -107,7 +107,7 @@ fn disks_that_keep_changing_their_speed_do_not_delay_a_necessary_transfer() {
 pub(super) fn voter(faults: &str) -> EligibilityReport {
     let broken_routes = faults.contains("route").then(|| "fw".to_owned()).into_iter().collect();
     EligibilityReport {
-        drawbacks: (faults != "older").then(|| Drawbacks { broken_routes, has_slow_disk: faults.contains("slow") }),
+        drawbacks: Drawbacks { broken_routes, has_slow_disk: faults.contains("slow") },
         ..missing_prerequisites(Eligible, if faults.contains("blocked") { "t" } else { "" })
     }
 }
