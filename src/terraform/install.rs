@@ -179,7 +179,7 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
             + &proxy_suffix;
         InstallError::Download { url: url.to_owned(), reason }
     };
-    let mut response = match http_client::send(http.get(url)).await.and_then(reqwest::Response::error_for_status) {
+    let mut response = match http.get(url).send().await.and_then(reqwest::Response::error_for_status) {
         Ok(response) => response,
         Err(error) if needs_tls(&error).await => {
             return Err(InstallError::Download {

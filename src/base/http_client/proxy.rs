@@ -1,15 +1,12 @@
 //! Selects a request's proxy from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. Follows Go's rules, so the variables mean
-//! the same to Quorate, Terraform, and the Consul and Vault clients. reqwest interprets `NO_PROXY` differently, and
-//! sends loopback requests to the proxy.
-//!
-//! Go ignores `ALL_PROXY`. Quorate uses it as the fallback for a scheme that has no proxy of its own.
+//! the same to Quorate, Terraform, and the Consul and Vault clients. reqwest interprets `NO_PROXY` differently,
+//! sends loopback requests to the proxy, and reads `ALL_PROXY`.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use reqwest::Url;
 
-const FALLBACK_VARIABLES: [&str; 2] = ["ALL_PROXY", "all_proxy"];
 const SOCKS_PORT: u16 = 1080;
 
 /// The proxy settings from the environment.
@@ -47,11 +44,6 @@ impl Proxy {
         let is_socks = matches!(url.scheme(), "socks5" | "socks5h");
         let port = url.port().or(Some(SOCKS_PORT));
         if is_socks && url.set_scheme("socks5h").and(url.set_port(port)).is_ok() { url } else { self.url.clone() }
-    }
-
-    /// Whether the proxy is used only when a direct connection fails.
-    pub(super) fn is_fallback(&self) -> bool {
-        self.variable.is_some_and(|variable| FALLBACK_VARIABLES.contains(&variable))
     }
 }
 
@@ -98,11 +90,10 @@ impl Proxies {
             let (variable, value) = first_set(names)?;
             Proxy::parse(&value, Some(variable))
         };
-        let fallback = || proxy(FALLBACK_VARIABLES).filter(|proxy| proxy.url.scheme().starts_with("http"));
         let exceptions = first_set(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
         Self {
-            http: proxy(["HTTP_PROXY", "http_proxy"]).or_else(fallback),
-            https: proxy(["HTTPS_PROXY", "https_proxy"]).or_else(fallback),
+            http: proxy(["HTTP_PROXY", "http_proxy"]),
+            https: proxy(["HTTPS_PROXY", "https_proxy"]),
             exceptions: exceptions.split(',').filter_map(|entry| Exception::parse(entry.trim())).collect(),
         }
     }
@@ -195,8 +186,7 @@ mod tests {
         let env = [("http_proxy", "small:1"), ("HTTP_PROXY", "me:secret@big:2"), ("ALL_PROXY", "all:3")];
         let shown = proxy(&env, "http://consul:8500").unwrap();
         assert!(shown.starts_with("the proxy http://big:2 from HTTP_PROXY"), "{shown}");
-        assert_eq!(proxy(&env[..2], "https://vault"), None);
-        assert!(proxy(&env, "https://vault").unwrap().contains("from ALL_PROXY"));
+        assert_eq!(proxy(&env, "https://vault"), None);
         let shown = proxy(&[("HTTPS_PROXY", ""), ("https_proxy", "https://p")], "https://vault").unwrap();
         assert!(shown.starts_with("the proxy https://p from https_proxy"), "{shown}");
     }

@@ -18,7 +18,6 @@ use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::reachability::host_and_port;
 use crate::runtime;
 
 /// How long the test of a server's addresses waits for the first connection.
@@ -123,7 +122,9 @@ pub(super) async fn address_lost(server: &Url) {
 }
 
 fn with_addresses<T>(server: &Url, access: impl FnOnce(&mut Addresses) -> T) -> T {
-    access(lock(&SERVERS).entry(host_and_port(server)).or_default())
+    let key =
+        format!("{}:{}", server.host_str().unwrap_or_default(), server.port_or_known_default().unwrap_or_default());
+    access(lock(&SERVERS).entry(key).or_default())
 }
 
 /// Opens and closes one connection to each address. Returns those that neither accepted nor refused it in time.

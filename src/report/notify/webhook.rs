@@ -50,7 +50,7 @@ pub(super) async fn post(
     if let Some(secret) = secret {
         request = request.header(SIGNATURE_HEADER, signature(secret.expose(), &time, &body));
     }
-    let response = http_client::send(request.header(TIMESTAMP_HEADER, time).body(body)).await;
+    let response = request.header(TIMESTAMP_HEADER, time).body(body).send().await;
     let mut response = response.map_err(|error| http_client::describe_error(&error))?;
     let status = response.status();
     if status.is_success() {

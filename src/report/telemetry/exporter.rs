@@ -91,7 +91,7 @@ impl Exporter {
             headers.remove(reqwest::header::AUTHORIZATION);
         }
         let request = self.client.current().post(self.endpoint.expose()).headers(headers).body(body);
-        let response = http_client::send(request).await;
+        let response = request.send().await;
         let mut response = response.map_err(|error| SendError::Retryable(http_client::describe_error(&error), None))?;
         let status = response.status();
         let retry_after =

@@ -156,7 +156,7 @@ impl Commit {
     async fn request(&self, form: &[(&str, &str)]) -> Result<XmlResponse, String> {
         let describe_error = |error: reqwest::Error| tls::format_causes(&error);
         let request = self.http.post(self.device.url.clone()).form(form);
-        let mut response = http_client::send(request).await.map_err(describe_error)?;
+        let mut response = request.send().await.map_err(describe_error)?;
         let status = response.status();
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
