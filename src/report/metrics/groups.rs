@@ -51,7 +51,6 @@ impl MembershipMetrics {
             metrics.renewals.clone(),
         );
         registry.register("gossip_errors", "Gossip library errors, by kind", metrics.foca_errors.clone());
-        registry.register("foca_errors", "Deprecated: use quorate_gossip_errors_total", metrics.foca_errors.clone());
         registry.register(
             "gossip_health_score",
             "Local health score, a self-measured indicator of slowness: 0 is healthy, 8 is the worst",
@@ -123,11 +122,6 @@ impl LeadershipMetrics {
         registry.register(
             "lease_remaining_seconds",
             "Time remaining on this agent's lease, or 0 without a lease",
-            metrics.lease_remaining.clone(),
-        );
-        registry.register(
-            "lease_seconds_left",
-            "Deprecated: use quorate_lease_remaining_seconds",
             metrics.lease_remaining.clone(),
         );
         registry.register("elections", "Elections started by this agent", metrics.elections.clone());

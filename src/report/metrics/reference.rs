@@ -49,13 +49,12 @@ This page is generated from the code. Alert rules are in
 const UNLISTED_LABELS: [&str; 8] = ["address", "peer", "task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics whose label values come from users, the cluster core or a library. The example has one value for each.
-const OPEN_ENDED_METRICS: [&str; 6] = [
+const OPEN_ENDED_METRICS: [&str; 5] = [
     "quorate_task_behind_since_timestamp_seconds",
     "quorate_task_revision_behind_since_timestamp_seconds",
     "quorate_pause_info",
     "quorate_messages_refused_total",
     "quorate_gossip_errors_total",
-    "quorate_foca_errors_total",
 ];
 
 /// Whether only the leader has this metric.

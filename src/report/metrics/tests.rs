@@ -44,7 +44,6 @@ fn every_setter_shows_in_the_text() {
     has(&text, "quorate_store_keys{state=\"live\"} 7");
     has(&text, "quorate_store_keys{state=\"deleted\"} 2");
     has(&text, "quorate_gossip_errors_total{kind=\"indirect\"} 1");
-    has(&text, "quorate_foca_errors_total{kind=\"indirect\"} 1");
     has(&text, "quorate_runs_started_total{task=\"web\"} 1");
     has(&text, "quorate_runs_finished_total{task=\"web\",outcome=\"failure\"} 1");
     has(&text, "quorate_run_duration_seconds_bucket{le=\"2.5\",task=\"web\"} 1");
@@ -99,7 +98,6 @@ fn the_remaining_lease_is_computed_on_demand() {
     let line = text.lines().find(|l| l.starts_with("quorate_lease_remaining_seconds ")).unwrap();
     let left: f64 = line.rsplit(' ').next().unwrap().parse().unwrap();
     assert!((900.0..=1000.0).contains(&left), "{line}");
-    has(&text, &line.replace("lease_remaining_seconds", "lease_seconds_left"));
     metrics.set_lease_expiry(None);
     has(&metrics.text(), "quorate_lease_remaining_seconds 0.0");
 }
