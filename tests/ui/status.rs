@@ -148,26 +148,3 @@ fn the_cluster_summary_tracks_member_failures() {
     site[1].kill();
     browser.wait_for_texts(".figure", &["None", "Unavailable", "1 of 3 alive", "0 of 3 in sync"]);
 }
-
-#[test]
-fn the_sync_state_is_shown_when_an_older_leader_sends_no_status() {
-    let site = site(1, "");
-    open_gate(&site);
-    let browser = Browser::start();
-    browser.go(&page(&site, 0, "cluster"));
-    browser.run(
-        "Response.prototype.json = async function () {
-           return JSON.parse(await this.text(), (key, value) => (key.endsWith('summary') ? undefined : value));
-         }",
-    );
-    for route in ["overview", "tasks", "tasks/fails", "tasks/fails/runs"] {
-        browser.go(&page(&site, 0, route));
-        browser.wait(route, |page| {
-            page.contains("out of sync") && page.contains("3: <b id=bold>oops") && !page.contains("undefined")
-        });
-    }
-    browser.go(&page(&site, 0, "network"));
-    wait_for_box(&browser, "busy", "task fails: out of sync");
-    wait_for_box(&browser, "good", "task idle: in sync");
-    assert_eq!(browser.errors(), Vec::<String>::new());
-}

@@ -44,7 +44,7 @@ function item(problem, pageOf, tasks) {
   const { kind, severity, subject, obstacle, error, run, resources, command, others = [] } = problem;
   const isCritical = severity === "critical";
   const task = subject.kind === "task" && tasks.find(({ name }) => name === subject.name);
-  const status = task?.summary && statusOf(task);
+  const status = task && statusOf(task);
   const isStatus = status && STATUS_KINDS.includes(kind);
   const isLinked = PAGES[subject.kind] && subject.name !== pageOf;
   const next = [

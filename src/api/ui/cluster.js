@@ -67,7 +67,7 @@ function lease({ details, leader, observed_by: observer }) {
   return [`${formatDuration(left)} remaining, auto-renewed`, subline(`reported by ${leader} ${age}`)];
 }
 
-/** Describes the cluster version. An older agent behind the same proxy may omit it. */
+/** Describes the cluster version. It is missing until the cluster has bootstrapped. */
 function version(of) {
   if (!of) return null;
   return of.held_by.length ? `${of.version} (upgrade to ${of.newest} blocked by ${of.held_by.join(", ")})` : String(of.version);
@@ -83,16 +83,15 @@ function overview(cluster) {
     ["Epoch", cluster.epoch],
     ["Lease", cluster.leader ? lease(cluster) : null],
     ["Voters", details.high_availability ? voters : "standalone agent"],
-    ["Health", cluster.health?.status],
-    ["Failure tolerance", cluster.health?.failure_tolerance],
+    ["Health", cluster.health.status],
+    ["Failure tolerance", cluster.health.failure_tolerance],
     ["Cluster version", details.high_availability ? version(details.cluster_version) : null],
     ["Reported by", cluster.observed_by],
   ]);
 }
 
 function epochs(cluster) {
-  // An older agent behind the same proxy may omit this field.
-  const all = cluster.details.leaderships || [];
+  const all = cluster.details.leaderships;
   const heads = ["Epoch", "Leader", "Start", "End", "Duration", "Election reason", "End reason"];
   const rows = [...all].reverse().map((of) => ({
     key: `${of.epoch} ${of.from}`,

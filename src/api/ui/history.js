@@ -8,7 +8,7 @@ const HEADS = ["Revision", "Created", "Changes", "Action"];
 export const CAUSES = { first: "created", definition: "redefined", edit: "edited", upgrade: "upgraded", deploy: "deployed", rollback: "created as a rollback" };
 
 /** Renders a revision's status and outcome. Only a successfully applied revision is green. */
-export function revisionBadge({ status, outcome = "unknown" }) {
+export function revisionBadge({ status, outcome }) {
   if (status === "rejected") return badge(status, "failed");
   return [status === "replaced" ? null : [badge(status), " "], outcome === "unknown" ? null : badge(outcome.replace("-", " "), outcome === "succeeded" ? "success" : outcome)];
 }

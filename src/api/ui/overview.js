@@ -17,16 +17,15 @@ function tile(title, page, tone, value, ...details) {
 const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["busy", "Degraded"], unavailable: ["bad", "Unavailable"] };
 
 function healthTile({ health, quorum, details }) {
-  // An older agent behind the same proxy has no verdict.
-  const [tone, label] = VERDICTS[health?.status] ?? ["neutral", "Unknown"];
+  const [tone, label] = VERDICTS[health.status] ?? ["neutral", "Unknown"];
   let voters = `${quorum.alive} of ${plural(quorum.voters, "voter")}, ${quorum.needed} required`;
   if (quorum.mode === "alive") voters = 'Leadership mode is "alive"';
   else if (!details.formed) voters = "The cluster has not bootstrapped yet";
-  return tile("Health", "cluster", tone, label, subline(voters), health && subline(`Failure tolerance: ${health.failure_tolerance}`));
+  return tile("Health", "cluster", tone, label, subline(voters), subline(`Failure tolerance: ${health.failure_tolerance}`));
 }
 
 function membersTile({ members, health }) {
-  const hasProblem = ({ id, state }) => (health ? health.problems.some(({ member }) => member === id) : state === "down");
+  const hasProblem = ({ id }) => health.problems.some(({ member }) => member === id);
   const alive = members.filter(({ state }) => state === "alive");
   const unhealthy = members.filter((member) => member.state === "suspect" || hasProblem(member));
   const all = [...new Set([...unhealthy, ...alive])];

@@ -13,7 +13,7 @@ let cached = null;
 export async function permissions(signal) {
   const shown = token();
   if (cached && cached.shown === shown && Date.now() - cached.at < CACHE_TTL) return cached.may;
-  // If the agent runs an older version or has no leader, all buttons stay enabled.
+  // If the agent has no leader, all buttons stay enabled.
   const { body: self } = await tryGet("v1/tokens/self", signal);
   const may = (role, task) => denialReason(self, role, task);
   cached = { shown, at: self ? Date.now() : 0, may };

@@ -41,5 +41,5 @@ async function rollBack(name, number) {
 export const rollbackButton = (name, number) => actionButton(cachedDenial("admin", name), { disabled: busy.has(name), onclick: () => rollBack(name, number) },
   number ? `Roll back to ${number}` : busy.has(name) ? "Working…" : `Roll back ${name}`);
 
-/** Renders the button if an obstacle suggests it. An older leader sends only the obstacle's name. */
-export const suggestedRollback = (name, obstacles) => obstacles?.some((one) => one.suggests_rollback || one.name === "revision-rejected") && rollbackButton(name);
+/** Renders the button if an obstacle suggests it. */
+export const suggestedRollback = (name, obstacles) => obstacles?.some((one) => one.suggests_rollback) && rollbackButton(name);

@@ -12,7 +12,7 @@ export function chainView(name, chain) {
     const depth = Math.max(0, ...[...link.after, ...link.outputs_of].map((other) => (depths.get(other) ?? -1) + 1));
     depths.set(link.name, depth);
     const task = link.name === name ? name : linkTo(link.name, "tasks", link.name);
-    const cells = [["→ ".repeat(depth), task], link.after.join(", "), link.outputs_of.join(", "), statusBadge(statusOf(link)), link.name !== name && withCode(link.summary?.reason ?? link.sync.reason?.text)];
+    const cells = [["→ ".repeat(depth), task], link.after.join(", "), link.outputs_of.join(", "), statusBadge(statusOf(link)), link.name !== name && withCode(link.summary.reason)];
     return { key: link.name, cells };
   });
   return [h("h2", {}, "Dependency chain"), table(`Chain of ${name}`, ["Task", "Runs after", "Uses outputs of", "Status", "Details"], rows, "")];

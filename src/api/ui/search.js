@@ -74,7 +74,7 @@ export function instanceSearch(render) {
         isLive ? [matches.map(matchView), liveTable()] : matches.map((match) => [matchView(match), taskTable(match.id, match.tasks)]),
         explanation ? [searchNotes(explanation), hint("Reasons as of ", formatTime(at), ". Select Find to update them.")]
           : !explained ? hint("Querying the sources…")
-            : explained.error ? !live.error && errorText(explained.error.message) : hint("The leader is too old to explain an instance."));
+            : !live.error && errorText(explained.error.message));
     },
   };
 }

@@ -3,12 +3,11 @@
 import { h, relativeTime, subline, withCallers, withCode, commandLine } from "./dom.js";
 import { stripAnsi } from "./ansi.js";
 
-/** All statuses, most urgent first. Each has its own icon, so that none depends on color. "behind" and "unknown" are fallbacks for other versions. */
+/** All statuses, most urgent first. Each has its own icon, so that none depends on color. "unknown" stands for a status of a later release. */
 export const STATUSES = [
   { id: "failing", label: "failing", icon: "✕", tone: "bad", needsAttention: true },
   { id: "blocked", label: "blocked", icon: "■", tone: "blocked", needsAttention: true },
   { id: "needs-approval", label: "needs approval", icon: "◆", tone: "review", needsAttention: true },
-  { id: "behind", label: "out of sync", icon: "≠", tone: "busy" },
   { id: "waiting", label: "waiting", icon: "…", tone: "busy" },
   { id: "running", label: "running", icon: "►", tone: "active" },
   { id: "unknown", label: "unknown", icon: "?", tone: "neutral" },
@@ -18,8 +17,8 @@ export const STATUSES = [
 
 const BY_ID = new Map(STATUSES.map((status) => [status.id, status]));
 
-/** Returns a task's entry in `STATUSES`. An older leader sends no `summary`, so the sync state is the fallback. */
-export const statusOf = ({ summary, enabled, sync }) => BY_ID.get(summary?.status ?? (enabled === false ? "disabled" : sync?.state)) ?? BY_ID.get("unknown");
+/** Returns a task's entry in `STATUSES`. */
+export const statusOf = ({ summary }) => BY_ID.get(summary.status) ?? BY_ID.get("unknown");
 
 /** Returns the statuses that occur in `tasks`, each with its `count`. */
 export const countStatuses = (tasks) => STATUSES.map((status) => ({ ...status, count: tasks.filter((task) => statusOf(task) === status).length })).filter(({ count }) => count);
@@ -67,22 +66,11 @@ export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCall
 export function statusDetails(task) {
   const obstacle = advised(task.sync?.reason, task.next);
   return [
-    obstacle && (!task.summary || obstacle.text.startsWith(task.summary.reason)) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary?.reason),
-    errorLine(taskError(task)),
+    obstacle && obstacle.text.startsWith(task.summary.reason) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
+    errorLine(task.summary.error),
     obstacle?.command && h("div", {}, adviceCommands(obstacle)),
   ];
 }
-
-/** Returns the one-line cause of a failure. If an older leader sends none, uses Terraform's first error or the last line. */
-export function errorSummary({ error, error_summary: summary }) {
-  if (summary) return summary;
-  // After retries, the error quotes every attempt, latest first.
-  const latest = error?.match(/^retry attempt #\d+ failed '(.*?)'(?:: retry attempt #|$)/s)?.[1] ?? error;
-  const lines = stripAnsi(latest || "").split("\n").map((line) => line.trim()).filter(Boolean);
-  return lines.find((line) => line.startsWith("Error: ")) || lines.at(-1) || "";
-}
-
-export const taskError = (task) => (task.summary ? task.summary.error : errorSummary(failedRun(task) ?? {}));
 
 /** Returns a task's latest run if it failed. Interrupted runs are ignored because they are repeated. */
 export function failedRun(task) {

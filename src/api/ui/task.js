@@ -12,7 +12,7 @@ import { changeCounts, planText, planView, resourceList, summaryText, summaryVie
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
-import { advised, errorLine, errorSummary, failedRun, statusBadge, statusOf, taskError, triggerText } from "./status.js";
+import { advised, errorLine, failedRun, statusBadge, statusOf, triggerText } from "./status.js";
 import { activity, conditionText } from "./tasks.js";
 import { timeline } from "./timeline.js";
 
@@ -28,12 +28,13 @@ function instanceCounts(changed) {
 /** Returns a run's table cells, in the order of `RUN_HEADS`. */
 export function runCells(run) {
   const outcome = run.outcome || run.state;
+  const cause = run.error_summary ?? run.error;
   const took = run.state === "running" ? [relativeTime(run.start_time, "for"), " so far"] : formatDuration(run.took_ms);
   return [
     [runLink(run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
     badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes) || instanceCounts(run.changed), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
     h("span", { class: "nowrap" }, took), [triggerText(run.trigger) || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
-    run.epoch, run.error ? h("span", { class: "clamp", title: errorSummary(run) }, withCallers(errorSummary(run))) : "",
+    run.epoch, run.error ? h("span", { class: "clamp", title: cause }, withCallers(cause)) : "",
   ];
 }
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "Trigger", "Epoch", "Error"];
@@ -66,7 +67,7 @@ function drift({ task, runs }) {
     success ? hint("Applied ", formatTime(success.end_time), " by run ", runLink(success.id)) : null,
     hint(repeated ? "Repeated " : "Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
     output ? hint("A repeat last printed output ", formatTime(output.end_time), ": ", runLink(output.run)) : null,
-    error ? errorText(`The last check failed: ${errorSummary(task.drift)}`) : null,
+    error ? errorText(`The last check failed: ${task.drift.error_summary}`) : null,
     found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];
 }
@@ -117,9 +118,8 @@ function revision(of) {
 
 const upcoming = (at) => at && [formatTime(at), subline(relativeTime(at))];
 
-// An older leader sends no HCL.
-const definitionView = ({ definition, hcl }) => [
-  h("h2", {}, "Current definition"), h("pre", { id: "definition", tabindex: "0" }, hcl ?? JSON.stringify(definition, null, 2)),
+const definitionView = ({ hcl }) => [
+  h("h2", {}, "Current definition"), h("pre", { id: "definition", tabindex: "0" }, hcl),
   hint(withCode("Sensitive variables are redacted. Keys that only an agent's configuration can set, such as `run_as`, are omitted.")),
 ];
 
@@ -129,8 +129,8 @@ function statusSection({ task, problems, runs }) {
   const failure = task.sync?.reason?.name === "revision-rejected" && runs.find(hasFailed);
   const all = [...problems.filter(({ kind }) => !kind.startsWith("drift")), ...otherObstacles(task, problems)];
   return [
-    problemList(all, task.name, [task]) ?? (task.summary && h("ul", { class: "problems" }, h("li", { class: statusOf(task).tone }, withCode(task.summary.reason)))),
-    all.some(({ error }) => error) ? null : errorLine(taskError(task) || failure && errorSummary(failure)),
+    problemList(all, task.name, [task]) ?? h("ul", { class: "problems" }, h("li", { class: statusOf(task).tone }, withCode(task.summary.reason))),
+    all.some(({ error }) => error) ? null : errorLine(task.summary.error || failure?.error_summary),
   ];
 }
 
@@ -334,7 +334,7 @@ export function taskPage(name, initialTab, context) {
       const task = tasks.find((one) => one.name === name);
       if (!task) {
         data = null;
-        context.show(h("p", {}, `${name} is defined, but its status is not available yet.`), definitionView({ definition, hcl }));
+        context.show(h("p", {}, `${name} is defined, but its status is not available yet.`), definitionView({ hcl }));
         return;
       }
       const fresh = { task, definition, hcl, runs, problems, denial: denialFor("operate", name) };

@@ -4,7 +4,7 @@ import { badge, shortId, h, formatTime, subline, linkTo, relativeTime, withCalle
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { instant, Listing } from "./listing.js";
 import { suggestedRollback } from "./rollback.js";
-import { countStatuses, failedRun, isBehind, STATUSES, statusBadge, statusDetails, statusOf, taskError } from "./status.js";
+import { countStatuses, failedRun, isBehind, STATUSES, statusBadge, statusDetails, statusOf } from "./status.js";
 
 const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
 
@@ -38,7 +38,7 @@ export function activity(task) {
 function lastRun(task) {
   const [latest] = task.events;
   if (!latest) return h("span", { class: "none" }, "never run");
-  const outcome = latest.outcome || (latest.success ? "success" : "failure");
+  const outcome = latest.outcome;
   const word = latest.trigger === "destroy" && outcome === "success" ? "destroyed" : outcome;
   return [badge(word), " ", relativeTime(latest.end_time), " ", h("a", { href: `#/runs/${latest.id}`, class: "hint" }, shortId(latest.id))];
 }
@@ -63,7 +63,7 @@ function details(task) {
 const FILTERS = [
   ["all", "all tasks", () => true],
   ["attention", "needs attention", needsAttention],
-  ...STATUSES.filter(({ id }) => id !== "behind").map((status) => [status.id, status.label, (task) => statusOf(task) === status]),
+  ...STATUSES.map((status) => [status.id, status.label, (task) => statusOf(task) === status]),
   ["behind", "out of sync", isBehind],
   ["failed", "last run failed", failedRun],
   ["plan", "pending plan", hasPendingPlan],
@@ -87,7 +87,7 @@ const ORDERS = {
   Now: (task) => task.activity.state,
 };
 
-const texts = (task) => [task.name, task.source, task.condition, statusOf(task).label, task.summary?.reason, task.status, task.agent, task.sync?.reason?.name, taskError(task)];
+const texts = (task) => [task.name, task.source, task.condition, statusOf(task).label, task.summary.reason, task.status, task.agent, task.sync?.reason?.name, task.summary.error];
 
 /** Returns a loader for task definitions by name. Definitions are large and rarely change, so the loader caches them. */
 export function definitionCache(context) {

@@ -21,8 +21,7 @@ export function timeline(sync, runs, revisions) {
   const ended = runs.filter((run) => run.start_time && run.end_time);
   const end = Math.max(Date.now(), ...ended.map((run) => Date.parse(run.end_time)));
   const behind = periodsBehind(ended, sync, end);
-  // An older leader does not report these times.
-  if (behind.length === 0 && !runs.some((run) => "behind_since" in run)) return null;
+  if (behind.length === 0 && runs.length === 0) return null;
   const begin = Math.min(end - 1, ...behind.map(([from]) => from), ...ended.map((run) => Date.parse(run.start_time)));
   const percent = (time) => Math.max(0, (time - begin) / (end - begin)) * 100;
   const bar = (tone, word, from, until) =>
