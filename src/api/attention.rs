@@ -1,7 +1,7 @@
 //! Determines what needs attention. `quorate status` and the UI only display this list.
 //!
 //! The list is a pure function of other API responses, so it reveals nothing that they would redact. It can also be
-//! built from an older release's responses, or from an agent's local replica while there is no leader.
+//! built from an agent's local replica while there is no leader.
 
 mod configuration;
 mod health;
@@ -85,7 +85,7 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
 }
 
 /// Removes `state dismiss` from the warnings of held tasks. It would also drop the hold, and with it an unsaved state.
-pub fn withhold_dismissals(problems: &mut [ProblemBody], tasks: &ClusterTasksBody) {
+fn withhold_dismissals(problems: &mut [ProblemBody], tasks: &ClusterTasksBody) {
     let dismissals =
         tasks.tasks.iter().filter(|task| task.is_held()).map(|task| dismiss_command(&task.name)).collect_set();
     let warnings = [AttentionKind::Marked, AttentionKind::UnimportedState, AttentionKind::StateSearchDenied];

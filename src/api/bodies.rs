@@ -80,7 +80,7 @@ pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::rollout::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 pub use self::runs::{
     CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, REDACTED_OUTPUT, RunBody,
-    RunRequested, RunText, Runs, RunsCoverage, is_redacted_output,
+    RunRequested, RunText, Runs, RunsCoverage,
 };
 pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
 pub use self::summary::{StatusSummary, SummaryStatus};
@@ -117,9 +117,8 @@ pub struct Cluster {
     /// Problems that need attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
-    /// Whether tasks keep running if a machine fails now. Absent if an older agent responds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub health: Option<ClusterHealthBody>,
+    /// Whether tasks keep running if a machine fails now.
+    pub health: ClusterHealthBody,
     /// Additional data for the Quorate CLI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Details>,
@@ -201,11 +200,9 @@ pub struct Details {
     /// Why the leader was elected rather than a live member with a lower ID.
     pub leader_why: String,
     /// The responding agent's remaining lease in milliseconds. Null if it is not the leader.
-    #[serde(default)]
     pub lease_left_ms: Option<u64>,
     /// Leadership history, oldest first: the last 100 terms since the responding agent started. With `full=true`, also
     /// the stored history of the last 64 epochs.
-    #[serde(default)]
     pub leaderships: Vec<LeadershipBody>,
     /// With `full=true`: whether `leaderships` includes the history stored on a majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -218,15 +215,13 @@ pub struct Details {
     pub vitals_age_ms: Option<u64>,
     /// Why the responding agent is not ready.
     pub not_ready: Option<String>,
-    /// The access control of the responding agent; absent from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub access: Option<AccessBody>,
+    /// The access control of the responding agent.
+    pub access: AccessBody,
     /// Whether the responding agent encrypts stored data (tasks, events, Terraform state). Absent for a standalone
     /// agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_encrypted: Option<bool>,
-    /// Equal to `health.failure_tolerance`. Absent if the cluster has no voters, or an older
-    /// agent responds.
+    /// Equal to `health.failure_tolerance`. Absent if the cluster has no voters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,
     /// The value of `losses_survived` after the responding agent leaves and a learner replaces it.
@@ -238,7 +233,7 @@ pub struct Details {
     /// The Consul witness, if one is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessBody>,
-    /// The cluster version. Absent if the cluster is not bootstrapped, or an older agent responds.
+    /// The cluster version. Absent if the cluster is not bootstrapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<ClusterVersionBody>,
 }
@@ -398,7 +393,6 @@ pub struct ClusterTasksBody {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct SourceBody {
     /// `consul` or `inventory`.
-    #[serde(default)]
     pub kind: String,
     /// The name of an inventory.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -502,10 +496,8 @@ pub struct ClusterTaskBody {
     /// Provider IDs.
     pub providers: Vec<String>,
     /// The run timeout, such as `10m`. Null if there is none.
-    #[serde(default)]
     pub timeout: Option<String>,
     /// Time between SIGINT and SIGKILL.
-    #[serde(default)]
     pub grace: String,
     /// Recent runs, latest first.
     pub events: Vec<ActiveRunBody>,
@@ -543,16 +535,14 @@ pub struct ClusterTaskBody {
     /// Why no member can run the task. Absent unless it is waiting for an executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unplaced: Option<String>,
-    /// Whether the task is in sync. Absent if there is no leader, or the leader runs an older release.
+    /// Whether the task is in sync. Absent if there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncBody>,
     /// Everything that would block a run, even while the task is in sync.
-    #[serde(default)]
     pub obstacles: Vec<ObstacleBody>,
-    /// The task's single status, as the CLI and the UI show it. Absent if an older agent responds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub summary: Option<StatusSummary>,
-    /// What happens next. Absent if there is no leader, or the leader runs an older release.
+    /// The task's single status, as the CLI and the UI show it.
+    pub summary: StatusSummary,
+    /// What happens next. Absent if there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<NextBody>,
 }
@@ -614,7 +604,6 @@ pub struct ActiveRunBody {
     /// Whether the run succeeded.
     pub success: bool,
     /// `success`, `failure`, `cancelled`, `timed-out`, `planned` or `interrupted`.
-    #[serde(default)]
     pub outcome: OpenEnum<RunResult>,
     /// The start time, RFC 3339.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
@@ -703,10 +692,8 @@ pub struct Reloaded {
     /// Tasks that are in the configuration files but were deleted at runtime.
     pub still_deleted: Vec<String>,
     /// The number of the revision that each added or changed task has now.
-    #[serde(default)]
     pub revisions: BTreeMap<String, u64>,
     /// Tasks with a pending change on this agent, each with the agents that are missing the change.
-    #[serde(default)]
     pub waiting: BTreeMap<String, Vec<String>>,
     /// On a follower: how its configuration files differ from the leader's.
     #[cfg_attr(test, schemars(with = "BTreeMap<String, String>"))]

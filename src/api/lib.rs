@@ -53,7 +53,7 @@ use self::server::{guard, respond};
 pub use self::server::{listen, tls};
 
 /// With this request header, a caller on the admin socket has only the permissions of its token. The response repeats
-/// the header, so that a client can recognize an older agent, which ignores it.
+/// the header, which the CLI of 0.8.0 requires before it uses the socket with a token.
 pub const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
 
 /// How a follower handles requests that only the leader can handle.

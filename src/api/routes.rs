@@ -146,13 +146,12 @@ routes! {
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
-    // An older agent would ignore a parameter of `run`, and override the guard.
     POST "/v1/tasks/{name}/retry", RETRY_TASK => leader async tasks::retry, OPERATE_TASK,
         [slashes, audit("task.retry", Details::None)] =>
         describe("retryTask", "Run a task now, without overriding its guard (not in CTS)")
             .about(
                 "Returns 409 while a guard blocks the task. With `guard_mode = \"keep\"`, the run has the kept \
-                 instances. Agents before 0.7.0 return 405.")
+                 instances.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
@@ -520,7 +519,6 @@ routes! {
     // Terraform state. Its content has secrets in plain text.
     GET "/v1/cluster/state", GET_STATES => state fn state::list, READ, [body(STATE_BODY)] =>
         describe("getStates", "List the Terraform states stored in the cluster, without their contents")
-            .about("A trailing slash is accepted but deprecated.")
             .ok::<States>()
             .errors(&[500, 501]);
     GET "/v1/cluster/state/{name}", GET_STATE => state fn state::get, ADMIN_TASK, [body(STATE_CONTENT)] =>

@@ -283,7 +283,7 @@ impl Client {
                 ClientError::ConnectionRefused(_) | ClientError::Tls(_, TlsProblem::ServerNeedsTls)
                     if self.address.is_default() && self.admin_socket.get().is_none() =>
                 {
-                    let local = self.runtime.block_on(local::connect(&self.address, self.token.as_ref(), error))?;
+                    let local = local::connect(&self.address, self.token.as_ref(), error)?;
                     drop(self.admin_socket.set(local));
                 }
                 ClientError::Unreachable(address, reason) if !is_read && self.can_fail_over() => {
@@ -387,8 +387,8 @@ impl Client {
             let message = super::table::truncate(String::from_utf8_lossy(body).trim(), 300);
             Failure { error: ErrorBody { message, code: None }, request_id: None, change: None }
         });
-        let code = error.code_or_inferred(status.as_u16());
-        let message = clean_lines(&super::client_error::label_override(error.message.trim()));
+        let code = error.code_or_default(status.as_u16());
+        let message = clean_lines(error.message.trim());
         ClientError::Api {
             status,
             code,

@@ -3,7 +3,6 @@
 use quorate_agent::handle::AgentRequestError;
 use quorate_api::bodies::{AUDIT_REJECTION, ErrorCode};
 use quorate_base::tls::TlsProblem;
-use quorate_core::task::ObstacleKind;
 use reqwest::StatusCode;
 
 use super::color::clean_lines;
@@ -108,28 +107,5 @@ impl ClientError {
         let Self::Api { status, message, request_id, hint, .. } = self else { return self.to_string() };
         let id = request_id.as_ref().map_or_else(String::new, |id| format!(" (Request ID: {})", clean_lines(id)));
         format!("{status}: {message}, see logs for more details{id}{hint}")
-    }
-}
-
-/// Labels the override of a guard in a message from a leader older than 0.8.0, which offers it as the way to continue.
-pub(super) fn label_override(message: &str) -> String {
-    if !message.contains("`task run` overrides the guard") {
-        return message.to_owned();
-    }
-    let offer = |purpose: &str| format!(". {purpose}, run: quorate task run ");
-    message.replace(&offer("To continue"), &offer(ObstacleKind::Guard.command_purpose()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::label_override;
-
-    #[test]
-    fn only_the_override_of_a_guard_is_labeled() {
-        let guard = "guard: too few. `task run` overrides the guard and removes 1 missing instance";
-        let labeled = label_override(&format!("{guard}. To continue, run: quorate task run lb"));
-        assert_eq!(labeled, format!("{guard}. To override the guard, run: quorate task run lb"));
-        let disabled = "the task is disabled. To continue, run: quorate task enable lb";
-        assert_eq!(label_override(disabled), disabled);
     }
 }

@@ -3,18 +3,16 @@
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{
-    Explanation, InstanceBody, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, NextBody, SearchedSource,
+    Explanation, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, NextBody, SearchedSource,
 };
 use quorate_api::endpoints::GET_INSTANCE;
 use quorate_base::clock;
-use quorate_core::access::matches;
 use quorate_core::rollout::wait::InstanceName;
 
 use super::client::Client;
-use super::client_error::ClientError;
-use super::color::{Style, clean};
+use super::color::Style;
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::output::{Failure, pretty, print_stdout};
 use super::runs::{join_names, short_id};
 use super::status::sync;
 use super::table::{Table, cell, plain};
@@ -23,10 +21,6 @@ use super::view::View;
 
 /// The column at which the text after a label starts.
 const INDENT: usize = 8;
-/// Part of the error for an ambiguous ID, which only a leader that ignores `explain` returns.
-const AMBIGUOUS: &str = "' is ambiguous: ";
-const OLDER_LEADER: &str = "==> Warning: the leader is too old to explain an instance. It did not query the sources or \
-                            search the runs. Upgrade it to see the reasons.";
 
 /// Subcommands of `instance`.
 #[derive(Debug, Subcommand)]
@@ -52,28 +46,12 @@ pub(super) fn run(InstanceCommand::Show(args): &InstanceCommand) -> Result<(), F
     let name = args.instance.to_string();
     let endpoint = GET_INSTANCE.with_path_param(&name).flag("explain", true);
     let client = Client::new(&args.list.address)?;
-    let response = client.call(args.patterns.iter().fold(endpoint, |endpoint, pattern| endpoint.with("task", pattern)));
-    if matches!(&response, Err(ClientError::Api { message, .. }) if message.contains(AMBIGUOUS)) {
-        print_stderr(OLDER_LEADER);
-    }
-    let value = response?;
-    let mut body: InstanceBody = client.deserialize(&value)?;
-    if body.explanation.is_none() {
-        print_stderr(OLDER_LEADER);
-    }
+    let value = client.call(args.patterns.iter().fold(endpoint, |endpoint, pattern| endpoint.with("task", pattern)))?;
     if args.list.json {
         return print_stdout(&pretty(&value));
     }
-    let now = clock::wall().fixed_offset();
-    let view = View::detect();
-    let is_selected =
-        |task: &str| args.patterns.is_empty() || args.patterns.iter().any(|pattern| matches(pattern, task));
-    body.tasks.retain(|task| is_selected(&task.name));
-    print_stdout(&match &body.explanation {
-        Some(explanation) => render(&name, explanation, now, view),
-        None if body.tasks.is_empty() => format!("No task has seen '{}' pass its checks and filters.\n", clean(&name)),
-        None => render_tasks(&body.tasks, now, view),
-    })
+    let explanation: Explanation = client.deserialize(&value["explanation"])?;
+    print_stdout(&render(&name, &explanation, clock::wall().fixed_offset(), View::detect()))
 }
 
 fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, view: View) -> String {

@@ -87,9 +87,8 @@ impl Force {
 }
 
 fn parse_duration(text: &str) -> Result<String, String> {
-    let text = super::time::in_hours(text);
-    match duration::parse(&text) {
-        Ok(duration) if !duration.is_zero() => Ok(text),
+    match duration::parse(text) {
+        Ok(duration) if !duration.is_zero() => Ok(text.to_owned()),
         _ => Err("expected a positive duration, such as 90m, 2h or 3d".to_owned()),
     }
 }

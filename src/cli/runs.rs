@@ -4,7 +4,7 @@ mod period;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
-use quorate_api::bodies::{CauseBody, RunBody, Runs, RunsCoverage};
+use quorate_api::bodies::{CauseBody, RunBody, Runs};
 use quorate_api::endpoints::GET_RUNS;
 use quorate_base::clock;
 use quorate_core::rollout::wait::InstanceName;
@@ -50,27 +50,18 @@ pub(super) struct RunsArgs {
 pub(super) fn run(args: &RunsArgs) -> Result<(), Failure> {
     let now = clock::wall();
     let [since, until] = period::resolve(args.since, args.until, &now).map(|time| time.map(|time| time.to_rfc3339()));
-    let is_search = since.is_some() || until.is_some() || args.instance.is_some();
     let endpoint = GET_RUNS.with("limit", args.limit).with_optional("task", args.task.as_ref());
     let endpoint = endpoint.with_optional("since", since).with_optional("until", until);
     let client = Client::new(&args.list.address)?;
     let value = client.call(endpoint.with_optional("instance", args.instance.as_ref()))?;
     let body: Runs = client.deserialize(&value)?;
-    match (&body.coverage, &args.task) {
-        (None, _) if is_search => {
-            return Err(Failure::new(format!(
-                "the leader {} is too old for -since, -until and -instance, and ignored them\n\
-                 upgrade it, or list the latest runs without these flags",
-                clean(&body.answered_by)
-            )));
-        }
-        (Some(RunsCoverage { tasks: 0, .. }), Some(task)) => {
-            return Err(Failure::new(format!(
-                "task '{}' does not exist\n`quorate task list` shows all tasks",
-                clean(task)
-            )));
-        }
-        _ => {}
+    if let Some(task) = &args.task
+        && body.coverage.tasks == 0
+    {
+        return Err(Failure::new(format!(
+            "task '{}' does not exist\n`quorate task list` shows all tasks",
+            clean(task)
+        )));
     }
     if args.list.json {
         return print_stdout(&pretty(&value));
@@ -149,10 +140,7 @@ fn notes(body: &Runs, args: &RunsArgs, now: DateTime<FixedOffset>) -> Vec<String
         let since = time::display(since, now);
         notes.push(format!("No leader is reachable. These are the runs that {} knew at {since}.", body.answered_by));
     }
-    let Some(coverage) = &body.coverage else {
-        notes.push("The leader is too old to report whether this list is complete.".to_owned());
-        return notes;
-    };
+    let coverage = &body.coverage;
     if coverage.more_runs > 0 {
         notes.push(format!("The limit cut off older runs: {} more match. Use -limit or -until.", coverage.more_runs));
     }

@@ -1,13 +1,11 @@
 //! `quorate status`: a one-screen overview of the cluster.
 //!
-//! [`terminal`] arranges the report for people. This module has the shared parts and the piped layout.
-//!
-//! Piped output starts with what needs attention: alarms, a pause, and tasks that are out of sync or held. The leader,
-//! quorum and members follow. Tasks are listed with their activity, or only counted if there are many.
+//! [`layout`] arranges the report. This module has the command, the cluster's details and the member table.
 
 mod attention;
 pub(super) mod digest;
 mod holds;
+mod layout;
 mod report;
 #[cfg(test)]
 pub(super) mod samples;
@@ -15,31 +13,23 @@ mod standby;
 pub(super) mod summary;
 pub(super) mod sync;
 pub(super) mod tasks;
-mod terminal;
 #[cfg(test)]
 mod tests;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
-use quorate_api::bodies::{
-    AccessBody, Cluster, ClusterHealthBody, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody,
-};
+use quorate_api::bodies::{AccessBody, Cluster, ExecutorBody, WitnessBody};
 use quorate_base::clock;
-use quorate_cluster::settings::LeadershipMode;
 use quorate_core::access::AnonymousPolicy;
-use quorate_core::health::HealthStatus;
 use serde_json::Value;
 
-use self::attention::Section;
 pub(super) use self::holds::holds;
-use self::tasks::task_table;
 pub(super) use self::tasks::{add_reason, format_end_time, format_run_duration};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
 use super::color::{Style, state_style};
 use super::output::{Failure, pretty, print_stdout};
-use super::stale;
 use super::table::{Cell, Table, cell, plain, yes_no};
 use super::time;
 use super::view::{View, ViewArgs};
@@ -47,9 +37,6 @@ use super::watch::{RenderedReport, watch};
 
 /// The width of the label column.
 const INDENT: usize = 9;
-
-/// The maximum number of tasks to list. Above this, only a count is shown.
-const LISTED_MAX: usize = 12;
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -77,13 +64,12 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
 fn fetch(client: &Client, args: &StatusArgs, index: Option<u64>) -> Result<RenderedReport, ClientError> {
     let report = report::fetch(client, index)?;
     let key = to_json_line(report.json.clone());
-    let view = args.view.detect();
+    let view = args.view.detect_single_layout();
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&report.json),
         (false, _) => {
-            let render = if view.is_terminal { terminal::render } else { render };
-            render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), view)
+            layout::render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), view)
         }
     };
     Ok(RenderedReport { text, key, index: report.cluster.index })
@@ -99,65 +85,6 @@ pub(super) fn to_json_line(mut value: Value) -> String {
     }
     strip(&mut value);
     format!("{value}\n")
-}
-
-fn render(
-    cluster: &Cluster,
-    tasks: Option<&ClusterTasksBody>,
-    problems: &[ProblemBody],
-    now: DateTime<FixedOffset>,
-    view: View,
-) -> String {
-    let task_list = tasks.map_or(&[][..], |tasks| &tasks.tasks);
-    let section = |section| attention::render(problems, task_list, section, now, view);
-    let mut screen = StatusOutput { text: section(Section::Alarms), view };
-    if let Some(pause) = tasks.and_then(|tasks| tasks.pause.as_ref()) {
-        screen.line("PAUSED", Style::Warn, &super::pause::describe(pause, now));
-    }
-    if let Some((style, counts)) = tasks.and_then(|tasks| summary::counts(&tasks.tasks)) {
-        screen.line("Status", style, &counts);
-    }
-    let task_problems = section(Section::Tasks);
-    let mut summary = tasks.and_then(|tasks| sync::summary(&tasks.tasks));
-    if !task_problems.is_empty() {
-        screen.line("Tasks", Style::Bad, &summary.take().unwrap_or_else(|| "some need attention".to_owned()));
-        screen.text.push_str(&task_problems);
-    }
-    if !screen.text.is_empty() {
-        screen.text.push('\n');
-    }
-    write_header(&mut screen, cluster, now);
-    screen.text.push('\n');
-    let executors = tasks.map_or(&[][..], |tasks| &tasks.executors);
-    screen.text.push_str(&member_table(cluster, executors, now).render(view));
-    screen.text.push('\n');
-    screen.text.push_str(&section(Section::Notes));
-    let Some(tasks) = tasks else { return screen.text };
-    let stale_reason = match &cluster.leader {
-        Some(leader) => format!("the leader {leader} is not responding"),
-        None => "there is no leader, so no tasks run".to_owned(),
-    };
-    if let Some(age) = stale::describe_age(tasks, &stale_reason, now) {
-        screen.line("Tasks", Style::Warn, &age);
-    }
-    if !tasks.deleted.is_empty() {
-        screen.line("Deleted", Style::Plain, &deleted_tasks_note(&tasks.deleted));
-    }
-    if let Some(summary) = summary {
-        screen.line("Tasks", Style::Plain, &summary);
-    }
-    match tasks.tasks.len() {
-        0 => screen.line("Tasks", Style::Plain, "none configured"),
-        1..=LISTED_MAX => screen.text.push_str(&task_table(&tasks.tasks, problems, now).render(view)),
-        count => {
-            let text = format!("`quorate task list` shows all {count} tasks; add -behind for those out of sync");
-            screen.line("List", Style::Plain, &text);
-        }
-    }
-    if let Some(text) = standby::summary(cluster) {
-        screen.line("Standby", Style::Plain, &text);
-    }
-    screen.text
 }
 
 /// Explains why these tasks do not exist although the configuration files define them.
@@ -177,9 +104,7 @@ struct StatusOutput {
 impl StatusOutput {
     /// Writes a label and its text, wrapped to the text column.
     fn line(&mut self, label: &str, style: Style, text: &str) {
-        // Reasons are never truncated. Other values may list thousands of tasks.
-        let is_reason = ["Leader", "PAUSED", "Held", "Marked"].contains(&label);
-        self.lines(label, style, &self.view.wrap(text, INDENT, if is_reason { usize::MAX } else { 4 }));
+        self.text.push_str(&self.view.field(label, INDENT, style, text));
     }
 
     /// Writes a label and lines that are already sanitized and wrapped.
@@ -195,48 +120,6 @@ impl StatusOutput {
     }
 }
 
-fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>) {
-    let details = cluster.details.as_ref();
-    let is_clustered = details.is_none_or(|details| details.high_availability);
-    if is_clustered {
-        screen.line("Cluster", Style::Plain, &format!("{}, reported by {}", cluster.cluster_name, cluster.observed_by));
-    } else {
-        screen.line("Cluster", Style::Plain, &format!("none: {} is a single agent", cluster.observed_by));
-    }
-    match &cluster.leader {
-        Some(leader) => screen.line("Leader", Style::Good, &leader_line(cluster, leader, now)),
-        None if cluster.reason.is_empty() => screen.line("Leader", Style::Bad, "none: an election is in progress"),
-        None => screen.line("Leader", Style::Bad, &format!("none: {}", cluster.reason)),
-    }
-    let quorum = &cluster.quorum;
-    let count = describe_voters(cluster);
-    match (quorum.mode.known(), quorum.held) {
-        (Some(LeadershipMode::Alive), _) => {
-            let text = "not needed (leadership = \"alive\"): a network partition may cause two leaders";
-            screen.line("Quorum", Style::Warn, text);
-        }
-        (_, true) => match details.and_then(|details| details.losses_survived).filter(|_| is_clustered) {
-            Some(tolerance) => {
-                let style = if tolerance == 0 { Style::Warn } else { Style::Good };
-                screen.line("Quorum", style, &format!("held: {count}; {}", super::leave::failure_tolerance(tolerance)));
-            }
-            None => screen.line("Quorum", Style::Good, &format!("held: {count}")),
-        },
-        (_, false) if details.is_some_and(|details| !details.formed) => {
-            screen.line("Quorum", Style::Warn, &format!("not yet: a new cluster needs {} agents", quorum.voters));
-        }
-        (_, false) if quorum.alive < quorum.needed => screen.line("Quorum", Style::Bad, &format!("lost: {count}")),
-        (_, false) => {
-            screen.line("Quorum", Style::Warn, &format!("not held: {count}; no known leader yet"));
-        }
-    }
-    if let Some(health) = cluster.health.as_ref().filter(|_| is_clustered) {
-        let (style, text) = health_line(health);
-        screen.line("Health", style, &text);
-    }
-    write_details(screen, cluster);
-}
-
 fn write_details(screen: &mut StatusOutput, cluster: &Cluster) {
     let details = cluster.details.as_ref();
     if let Some(witness) = details.and_then(|details| details.witness.as_ref()).filter(|it| it.error.is_none()) {
@@ -247,7 +130,7 @@ fn write_details(screen: &mut StatusOutput, cluster: &Cluster) {
     if cluster.leader.is_some() && !cluster.reason.is_empty() {
         screen.line("Note", Style::Warn, &cluster.reason);
     }
-    if let Some(access) = details.and_then(|details| details.access.as_ref()).filter(|access| access.enabled) {
+    if let Some(access) = details.map(|details| &details.access).filter(|access| access.enabled) {
         screen.detail("Access", Style::Good, access_line(access));
     }
     match details.and_then(|details| details.state_encrypted) {
@@ -264,27 +147,6 @@ fn write_details(screen: &mut StatusOutput, cluster: &Cluster) {
         }
         None => {}
     }
-}
-
-/// Shows the verdict. The paragraphs below the members have the details of each problem.
-fn health_line(health: &ClusterHealthBody) -> (Style, String) {
-    let problems: Vec<&str> = health.problems.iter().map(|problem| problem.text.as_str()).collect();
-    match health.status.known() {
-        Some(HealthStatus::Healthy) => (Style::Good, health.status.to_string()),
-        Some(HealthStatus::Degraded) => (Style::Warn, format!("degraded: {}", problems.join("; "))),
-        _ => (Style::Bad, health.status.to_string()),
-    }
-}
-
-/// Describes how many voters are alive and required, and which ones cannot replicate.
-fn describe_voters(cluster: &Cluster) -> String {
-    let quorum = &cluster.quorum;
-    let count = format!("{} of {} voters alive, {} needed", quorum.alive, quorum.voters, quorum.needed);
-    let faults = cluster.details.as_ref().map_or(&[][..], |details| &details.replication_faults);
-    let failing_voters =
-        cluster.members.iter().filter(|it| it.voter && faults.iter().any(|fault| fault.member == it.id));
-    let failing_voters: Vec<&str> = failing_voters.map(|member| member.id.as_str()).collect();
-    if failing_voters.is_empty() { count } else { format!("{count}; {} cannot replicate", failing_voters.join(", ")) }
 }
 
 /// Renders the cluster version and any outdated agents. Empty for a single agent.
@@ -325,17 +187,6 @@ fn access_line(access: &AccessBody) -> &'static str {
             "by token or certificate; without one, callers may still change everything but tokens (default = \"write\")"
         }
     }
-}
-
-fn leader_line(cluster: &Cluster, leader: &str, now: DateTime<FixedOffset>) -> String {
-    let epoch = cluster.epoch;
-    let Some(details) = &cluster.details else { return format!("{leader}, epoch {epoch}") };
-    let since = details.leader_since.as_deref().and_then(|text| time::parse(text, &now));
-    let since = since.map_or_else(String::new, |since| {
-        format!(" since {} ({})", time::format_time(since, now), time::format_duration(now - since))
-    });
-    let colon = if details.leader_why.is_empty() { "" } else { ": " };
-    format!("{leader}{since}, epoch {epoch}{colon}{}", details.leader_why)
 }
 
 /// Renders a member's active runs and capacity, or `-` if it is not an executor.

@@ -10,7 +10,6 @@ use serde_json::json;
 
 use super::address::Address;
 use super::client::Client;
-use super::client_error::ClientError;
 use super::color::clean;
 use super::leave::with_context;
 use super::output::{Failure, pretty, print_stdout};
@@ -53,14 +52,8 @@ pub(super) fn run(args: &StepDownArgs) -> Result<(), Failure> {
 }
 
 fn transfer(client: &Client, successor: &str, args: &StepDownArgs) -> Result<(), Failure> {
-    let value = match client.send(TRANSFER_LEADERSHIP, &json!(TransferWanted { member: successor.to_owned() })) {
-        Err(ClientError::Api { status, .. }) if status == 404 => {
-            let advice = "the leader or this agent is too old for -to, and nothing was changed: upgrade the leader, and \
-                          send the request to an upgraded agent";
-            return Err(Failure::new(format!("{CONTEXT}\n{advice}")));
-        }
-        response => with_context(response, CONTEXT)?,
-    };
+    let request = json!(TransferWanted { member: successor.to_owned() });
+    let value = with_context(client.send(TRANSFER_LEADERSHIP, &request), CONTEXT)?;
     let accepted: TransferAccepted = client.deserialize(&value)?;
     let (previous, next) = (clean(&accepted.former), clean(successor));
     let text = if accepted.former == successor {

@@ -18,7 +18,6 @@ mod list;
 mod logs;
 mod manual;
 mod names;
-mod older_leader;
 mod outputs;
 mod resources;
 mod run;
@@ -30,14 +29,11 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
-use quorate_api::bodies::{
-    ActivityState, ClusterTaskBody, ClusterTasksBody, OpenEnum, PlanBody, RunBody, Runs, StatusSummary, TaskChange,
-};
+use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, PlanBody, RunBody, Runs, TaskChange};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS, GET_TASK};
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
-use quorate_core::task::ObstacleKind;
-use quorate_core::task::report::{RETRIED, RunResult};
+use quorate_core::task::report::RunResult;
 use quorate_report::error_summary;
 use serde_json::Value;
 
@@ -50,14 +46,11 @@ use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
 use super::status::digest::{Digest, steps};
-use super::status::tasks::Column;
-use super::status::{add_reason, format_end_time, format_run_duration, holds, summary, sync};
-use super::table::{Table, WIDTH, cell, plain};
+use super::status::{format_end_time, format_run_duration, holds};
+use super::table::{Table, cell, plain};
 use super::time;
 use super::view::{View, ViewArgs};
 
-/// The maximum number of lines shown per error.
-const ERROR_LINES: usize = 20;
 /// The width of the label column in `task show`.
 const INDENT: usize = 11;
 
@@ -207,14 +200,14 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         }
         return print_stdout(&pretty(&task));
     }
-    let (now, view) = (clock::wall().fixed_offset(), args.view.detect());
+    let (now, view) = (clock::wall().fixed_offset(), args.view.detect_single_layout());
     // The run that corrected drift may be older than those that are shown.
     let limit = if tasks.tasks[position].drift.is_some() { 100 } else { 5 };
     let runs = client
         .fetch::<Runs>(GET_RUNS.with("limit", limit).with("task", name))
         .map(|body| body.runs)
         .unwrap_or_default();
-    let work_label = if view.is_terminal { fetch_work_label(&client, name) } else { "Source" };
+    let work_label = fetch_work_label(&client, name);
     let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], work_label, &runs, now, view);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, view)));
     print_stdout(&text)
@@ -257,24 +250,20 @@ fn render_task(
     view: View,
 ) -> String {
     let row = Digest::with_all_obstacles(task, now);
-    let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
+    let mut text = render_headline(&row, view);
     text.push_str(&render_fields(task, work_label, runs, now, view));
     text.push_str(&render_repeat_output(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
     text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
-    text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, &task.name, now, view)));
-    if view.is_terminal {
-        text.extend(row.full_error().map(|error| failure::render(error, view)));
-    }
+    text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, &task.name, view)));
+    text.extend(row.full_error().map(|error| failure::render(error, view)));
     text.push('\n');
-    text.push_str(&render_runs(&row, &inputs::run_causes(runs, view), view));
-    if view.is_terminal {
-        text.push_str(&steps::render(&[row], view));
-    }
+    text.push_str(&render_runs(&row, &inputs::run_causes(runs), view));
+    text.push_str(&steps::render(&[row], view));
     text
 }
 
-/// Opens the terminal view with the status and its reasons. The error has its own paragraph.
+/// Opens `task show` with the status and its reasons. The error has its own paragraph.
 fn render_headline(row: &Digest<'_>, view: View) -> String {
     let age = row.age().map(|age| format!(" for {age}")).unwrap_or_default();
     let detail = row.short_detail();
@@ -282,42 +271,6 @@ fn render_headline(row: &Digest<'_>, view: View) -> String {
     view.field("Task", INDENT, Style::Plain, &row.task.name)
         + &view.field("Status", INDENT, row.style(), &status)
         + &view.field("Obstacle", INDENT, Style::Plain, &row.obstacle_names())
-}
-
-/// Opens the piped view with the status, the task's row and its obstacles.
-fn render_overview(row: &Digest<'_>, view: View) -> String {
-    let now = row.now;
-    let task = &without_retry_time(row.task);
-    let columns = [Column::Task, Column::Enabled, Column::RunStatus, Column::ActivityAndSync];
-    let mut overview = Column::table(&columns);
-    overview.row(Column::cells(&columns, row));
-    if task.sync.is_none() || sync::out_of_sync(task).is_some() {
-        add_reason(&mut overview, task, now);
-    }
-    // A hold has its own paragraph below.
-    let is_shown = |name: &OpenEnum<ObstacleKind>| {
-        *name == ObstacleKind::Held || sync::reason(task).is_some_and(|reason| reason.name == *name)
-    };
-    for obstacle in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
-        overview.lines(
-            Style::Warn,
-            sync::format_advice(&format!("obstacle: {}", obstacle.name), &task.advice_for(obstacle), WIDTH - 4, now),
-        );
-    }
-    render_status(task, view) + &overview.render(view) + "\n"
-}
-
-/// Leaves the time of a retry to the field `Next retry`.
-fn without_retry_time(task: &ClusterTaskBody) -> ClusterTaskBody {
-    let mut task = task.clone();
-    if let Some(next) =
-        task.next.as_mut().filter(|next| next.is_retry() && next.at.is_some() && next.at == task.next_retry)
-    {
-        next.text = next.text_beside_time();
-        next.at = None;
-        task.summary.iter_mut().for_each(|summary| summary.reason = summary.reason.replace(RETRIED, ""));
-    }
-    task
 }
 
 /// Renders the task's settings, revision and warnings.
@@ -386,15 +339,6 @@ fn render_fields(
     text
 }
 
-/// The paragraph that opens `task show`: the status, its reason, and the cause of a failure.
-fn render_status(task: &ClusterTaskBody, view: View) -> String {
-    let Some(StatusSummary { status, reason, error }) = &task.summary else { return String::new() };
-    let field = |label, value: &str| view.field(label, INDENT, summary::style(status), value);
-    field("Status", &format!("{}: {reason}", status.label()))
-        + &field("Error", error.as_deref().unwrap_or_default())
-        + "\n"
-}
-
 /// Renders a task's recent runs, each with its causes and error.
 fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: View) -> String {
     let (task, now) = (row.task, row.now);
@@ -409,17 +353,15 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
             Some(RunResult::Planned) => {
                 (Style::Warn, if pending_plan_id == Some(&run.id) { "plan waits" } else { "planned" })
             }
-            None if !run.outcome.as_str().is_empty() => (Style::Warn, run.outcome.as_str()),
+            None => (Style::Warn, run.outcome.as_str()),
             _ if run.success => (Style::Good, "success"),
             Some(RunResult::Cancelled) => (Style::Warn, "cancelled"),
             Some(RunResult::TimedOut) => (Style::Bad, "timed out"),
             Some(RunResult::Interrupted) => (Style::Warn, "interrupted"),
             _ => (Style::Bad, "failure"),
         };
-        let is_repeated = view.is_terminal
-            && error_above
-                .zip(run.error.as_deref())
-                .is_some_and(|(above, error)| error_summary::same_cause(above, error));
+        let is_repeated =
+            error_above.zip(run.error.as_deref()).is_some_and(|(above, error)| error_summary::same_cause(above, error));
         let outcome = cell(style, outcome);
         runs.row(vec![
             plain(&run.id),
@@ -450,24 +392,16 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
             runs.note(Style::Dim, &format!("revision {revision}"), 1);
         }
         for line in changes.get(&run.id).into_iter().flatten() {
-            runs.note(Style::Dim, line, ERROR_LINES);
+            runs.note(Style::Dim, line, usize::MAX);
         }
         if let Some(changes) = run.changes.as_ref().filter(|it| !it.resources.is_empty() || it.more_resources > 0) {
             runs.note(Style::Dim, &format!("resources: {}", changes.summary.text), 1);
         }
         let Some(error) = run.error.as_deref().filter(|_| !is_repeated) else { continue };
-        if view.is_terminal {
-            let is_hold = task.holds.iter().any(|hold| hold.held && error.contains(&hold.text));
-            let cause = if is_hold { "the task is held".to_owned() } else { error_summary::summarize(error) };
-            runs.note(style, &cause, ERROR_LINES);
-            error_above = Some(error);
-        } else {
-            // A long error may be truncated before its cause.
-            if let Some(cause) = run.error_summary.as_ref().filter(|_| error.contains('\n')) {
-                runs.note(style, &format!("cause: {cause}"), ERROR_LINES);
-            }
-            runs.note(style, error, ERROR_LINES);
-        }
+        let is_hold = task.holds.iter().any(|hold| hold.held && error.contains(&hold.text));
+        let cause = if is_hold { "the task is held".to_owned() } else { error_summary::summarize(error) };
+        runs.note(style, &cause, usize::MAX);
+        error_above = Some(error);
     }
     if view.is_brief() {
         runs.append_column("AGENT", task.events.iter().map(|run| plain(run.agent.as_deref().unwrap_or("-"))).collect());
@@ -524,13 +458,29 @@ mod tests {
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
-new   no       unknown     never                 disabled                ./new
-dns   yes      unknown     never                 running for 12s         ./dns
+TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE  SUMMARY
+web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web   in sync
+db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db    failing
+    Last error: cannot reach the firewall
+new   no       unknown     never                 disabled                ./new   disabled
+dns   yes      unknown     never                 running for 12s         ./dns   running
 ";
         assert_eq!(list_table(&sample_tasks().tasks, now).render(View::PIPED), expected);
+    }
+
+    #[test]
+    fn the_list_prints_a_long_wait_reason_below_its_task() {
+        let (_, now) = sample();
+        let mut tasks = sample_tasks().tasks;
+        let reasons = ["for the next leader", "waiting for the interrupted run of cts-01 (epoch 6)"];
+        for (task, reason) in tasks.iter_mut().zip(reasons) {
+            task.activity.state = ActivityState::Waiting.into();
+            task.activity.why = Some(reason.to_owned());
+        }
+        tasks[0].activity.until = None;
+        let text = list_table(&tasks, now).render(View::PIPED);
+        assert!(text.contains("  waits for the next leader  ./web"), "{text}");
+        assert!(text.contains("failing\n    waits for the interrupted run of cts-01 (epoch 6), 7s left\n"), "{text}");
     }
 
     #[test]
@@ -542,18 +492,21 @@ dns   yes      unknown     never                 running for 12s         ./dns
         let reason = "waits for a member that may run it (labels site=ams): none is here";
         tasks[1].unplaced = Some(reason.to_owned());
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db
+TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE  SUMMARY
+web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web   in sync
+db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db    failing
     waits for a member that may run it (labels site=ams): none is here
-new   no       unknown     never                 -       disabled                ./new
-dns   yes      unknown     never                 cts-01  running for 12s         ./dns
+    Last error: cannot reach the firewall
+new   no       unknown     never                 -       disabled                ./new   disabled
+dns   yes      unknown     never                 cts-01  running for 12s         ./dns   running
 ";
         assert_eq!(list_table(&tasks, now).render(View::PIPED), expected);
-        assert!(render_task(&tasks[0], "Source", &[], now, View::PIPED).contains("\nWhere      cts-02 ran it last\n"));
-        assert!(render_task(&tasks[3], "Source", &[], now, View::PIPED).contains("\nWhere      cts-01\n"));
+        assert!(
+            render_task(&tasks[0], "Module", &[], now, View::UNWRAPPED).contains("\nWhere      cts-02 ran it last\n")
+        );
+        assert!(render_task(&tasks[3], "Module", &[], now, View::UNWRAPPED).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_task(&tasks[1], "Source", &[], now, View::PIPED);
+        let text = render_task(&tasks[1], "Module", &[], now, View::UNWRAPPED);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
@@ -571,8 +524,9 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         task.events[0].asked_by = Some(requester.to_owned());
         (task.events[0].agent, task.events[0].exit_code) = (Some("cts-02".to_owned()), Some(0));
         let changed = serde_json::json!({"inputs": [{"kind": "key", "name": "a", "added": 1, "changed": 0, "removed": 0}], "more": 0});
-        let run = serde_json::json!({"id": task.events[0].id, "task": task.name, "state": "done", "changed": changed});
-        let text = render_task(&task, "Source", &[serde_json::from_value(run).unwrap()], now, View::PIPED);
+        let changed = serde_json::from_value(changed).unwrap();
+        let run = RunBody { changed, ..RunBody::new(&task.events[0].id, &task.name) };
+        let text = render_task(&task, "Module", &[run], now, View::UNWRAPPED);
         assert!(text.contains(&format!("\nChanged    disabled by {requester}, 04:02:00\n")), "{text}");
         assert!(
             text.contains(&format!(
@@ -589,7 +543,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_task(&task, "Source", &[], sample().1, View::PIPED);
+        let text = render_task(&task, "Module", &[], sample().1, View::UNWRAPPED);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -599,19 +553,23 @@ dns   yes      unknown     never                 cts-01  running for 12s        
     fn one_task_is_shown_with_its_runs() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS   NOW
-db    yes      errored  tries again in 7s
-
-Source     ./db
+Task       db
+Status     failing
+Module     ./db
 Providers  local
 Timeout    10m, then SIGINT and 10s until SIGKILL
 Next run   04:05:00
 
+The last run failed:
+  exit status 1
+  cannot reach the firewall
+
 RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
-8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
-    exit status 1 [31mcannot reach the firewall
+8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure (error above)
+
+To see the output of db: quorate task logs db
 ";
-        assert_eq!(render_task(&sample_tasks().tasks[1], "Source", &[], now, View::PIPED), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], "Module", &[], now, View::UNWRAPPED), expected);
     }
 
     #[test]

@@ -1,12 +1,6 @@
 //! Parses and formats human-readable times and durations.
 
 use chrono::{DateTime, FixedOffset, TimeDelta};
-use quorate_core::definition::duration;
-
-/// Converts days and weeks to hours, because agents before 0.4 read only Go's units.
-pub(super) fn in_hours(text: &str) -> String {
-    duration::parse(text).map_or_else(|_| text.to_owned(), duration::show)
-}
 
 /// Parses an RFC 3339 timestamp into the time zone of `zone`.
 pub(super) fn parse(text: &str, zone: &DateTime<FixedOffset>) -> Option<DateTime<FixedOffset>> {
@@ -91,13 +85,5 @@ mod tests {
         check("2026-11-22T22:30:00Z", "11-22 23:30:00");
         check("2025-11-22T22:30:00Z", "2025-11-22 23:30:00");
         assert_eq!(parse("soon", &now), None);
-    }
-
-    #[test]
-    fn days_become_hours() {
-        assert_eq!(
-            (in_hours("90d").as_str(), in_hours("12h").as_str(), in_hours("xd").as_str()),
-            ("2160h", "12h", "xd")
-        );
     }
 }

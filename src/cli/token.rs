@@ -26,7 +26,6 @@ use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
-use super::time::in_hours;
 use super::view::View;
 
 /// Subcommands of `token`.
@@ -196,7 +195,7 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         "role": args.role,
         "tasks": args.tasks.iter().map(|pattern| pattern.trim()).collect::<Vec<_>>(),
         "description": args.description,
-        "ttl": args.ttl.as_deref().map(in_hours),
+        "ttl": args.ttl,
     });
     let value = client.send(CREATE_TOKEN, &body).map_err(|error| request_failure("create a token", &error))?;
     print_created(&client, &value, args.json, "The new token")

@@ -1,4 +1,5 @@
-//! Chooses between the two layouts: one for people on a terminal, and a stable one for scripts that read a pipe.
+//! Chooses how output is laid out. In a pipe, lists have fixed columns for scripts, and `status` and `task show` print
+//! what `-verbose` shows on a terminal.
 
 use clap::Args;
 
@@ -22,11 +23,17 @@ impl ViewArgs {
     pub(super) fn detect(&self) -> View {
         View { is_verbose: self.verbose, ..View::detect() }
     }
+
+    /// Like [`Self::detect`], for a command that has the terminal's layout in a pipe too.
+    pub(super) fn detect_single_layout(&self) -> View {
+        if output::stdout_is_terminal() { self.detect() } else { View::UNWRAPPED }
+    }
 }
 
 /// How output is laid out and colored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct View {
+    /// Whether the output has the layout of a terminal.
     pub(super) is_terminal: bool,
     pub(super) is_verbose: bool,
     pub(super) has_color: bool,
@@ -36,6 +43,9 @@ pub(super) struct View {
 impl View {
     pub(super) const PIPED: Self =
         Self { is_terminal: false, is_verbose: false, has_color: false, width: table::WIDTH };
+
+    /// A verbose terminal without colors that is wider than any line.
+    pub(super) const UNWRAPPED: Self = Self { is_terminal: true, is_verbose: true, has_color: false, width: 1 << 28 };
 
     /// A terminal without colors.
     pub(super) fn terminal(width: usize) -> Self {

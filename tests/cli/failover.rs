@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::net::TcpListener;
 use std::process::Output;
 
+use quorate::api::bodies::{OpenEnum, RunBody, RunsCoverage};
 use serde_json::json;
 use test_support::request::Request;
 use test_support::{free_port, quorate};
@@ -78,10 +79,10 @@ fn a_lost_response_is_retried_for_reads_but_not_for_writes() {
 
 #[test]
 fn a_write_fails_over_after_a_503_that_guarantees_no_effect() {
-    for message in ["no agent leads at the moment", "this agent is stopping; nothing was done"] {
+    for (error_code, message) in [("no-leader", "no agent leads at the moment"), ("unavailable", "this agent is stopping; nothing was done")] {
         let live = FakeApi::start(answers);
         let first = FakeApi::start(move |request| {
-            (if request.path == "/livez" { 200 } else { 503 }, json!({"error": {"message": message}}))
+            (if request.path == "/livez" { 200 } else { 503 }, json!({"error": {"message": message, "code": error_code}}))
         });
         run("task run web", &first.url, &[&first.url, &live.url]);
         assert_eq!(changes(&live), ["POST /v1/tasks/web/run"], "{message}");
@@ -98,8 +99,8 @@ fn a_deploy_whose_response_is_lost_does_not_report_another_callers_revision() {
             (200, json!({"request_id": "r", "task": "web", "revisions": [revision]}))
         }
         "/v1/runs" => {
-            let run = json!({"id": "1", "task": "web", "state": "ended", "outcome": "success", "revision_number": 2});
-            (200, json!({"request_id": "r", "answered_by": "a", "runs": [run]}))
+            let run = RunBody { outcome: Some(OpenEnum::parse("success")), revision_number: Some(2), ..RunBody::new("1", "web") };
+            (200, json!({"request_id": "r", "answered_by": "a", "runs": [run], "coverage": RunsCoverage::default()}))
         }
         _ => answers(request),
     });

@@ -46,7 +46,7 @@ fn unknown_states_are_printed_by_name_and_never_as_in_sync() {
     let agent = FakeApi::start(later_agent);
     for (command, names) in [
         ("members", "member"),
-        ("status", "member health status activity summary problem"),
+        ("status", "member health summary problem"),
         ("task list", "status activity sync summary"),
         ("task show web", "summary obstacle outcome trigger"),
     ] {
@@ -56,7 +56,7 @@ fn unknown_states_are_printed_by_name_and_never_as_in_sync() {
         for name in names.split(' ') {
             assert!(text.contains(&format!("new-{name}")), "{command} omits new-{name}:\n{text}");
         }
-        assert!(!text.replace("0 of 1 in sync", "").contains("in sync"), "{command}:\n{text}");
+        assert!(!text.contains("in sync"), "{command}:\n{text}");
     }
 }
 

@@ -39,16 +39,15 @@ fn status_prints_a_cluster_and_task_summary() {
     let out = agent.run(&["status"]);
     assert_eq!(code(&out), 0);
     let expected = "\
-Cluster  edge, reported by cts-02
-Leader   cts-01, epoch 7: lowest id alive
-Quorum   held: 2 of 2 voters alive, 2 needed
+Cluster  edge is healthy: 2 of 2 voters, survives no failure. Leader: cts-01
+Epoch    7: lowest id alive
 
 MEMBER  STATE    FOR  VOTER  API ADDRESS    VERSION
 cts-01  alive    -    yes    10.0.0.1:8558  0.1.0    leader
 cts-02  suspect  -    no     10.0.0.2:8558  0.1.0    this agent
 
-TASK  STATUS   LAST RUN  TOOK  TRIGGER  NOW
-web   unknown  never                    idle
+TASK  STATUS   LAST RUN  TOOK  TRIGGER
+web   in sync  never
 ";
     assert_eq!(stdout(&out), expected);
 }
@@ -66,7 +65,7 @@ fn status_prints_a_summary_without_a_leader() {
     });
     let out = agent.run(&["status"]);
     assert_eq!(code(&out), 0);
-    assert!(stdout(&out).ends_with("\nTasks    unknown: no agent leads at the moment: two are down\n"), "{out:?}");
+    assert!(stdout(&out).contains("\nTasks    unknown: no agent leads at the moment: two are down\n"), "{out:?}");
     let out = agent.run(&["status", "-json"]);
     let report: Value = serde_json::from_slice(&out.stdout).unwrap();
     assert_eq!(report["tasks"], Value::Null);
@@ -248,12 +247,12 @@ fn api_errors_match_cts_wording() {
 
 #[test]
 fn a_command_waits_for_a_leader_but_never_retries_after_an_unknown_outcome() {
-    let refusal = |message: &str| (503, json!({"error": {"message": message}}));
+    let refusal = |code: &str, message: &str| (503, json!({"error": {"message": message, "code": code}}));
     let refusals = Mutex::new(0..2);
     let agent = FakeApi::start(move |request| match request.path.as_str() {
-        "/v1/tasks/lost" => refusal("the leader a1 was lost before it answered"),
+        "/v1/tasks/lost" => refusal("outcome-unknown", "the leader a1 was lost before it answered"),
         "/v1/tasks/web" if refusals.lock().unwrap().next().is_none() => (200, json!({})),
-        _ => refusal("no agent leads at the moment: an election is under way"),
+        _ => refusal("no-leader", "no agent leads at the moment: an election is under way"),
     });
     let out = agent.run(&["task", "disable", "web"]);
     let waits = "==> Waiting up to 15s for a leader: no agent leads at the moment: an election is under way\n";
@@ -274,7 +273,7 @@ fn an_unknown_task_is_an_error() {
 #[test]
 fn leave_and_step_down_print_their_result() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
-        "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
+        "/v1/cluster/leave" => (200, json!({"left": "cts-02", "voters": [], "request_id": "r"})),
         _ => (200, json!({"former": "cts-01", "successor": "cts-02", "request_id": "r"})),
     });
     let out = agent.run(&["leave", "-auto-approve"]);
@@ -298,7 +297,7 @@ fn leave_and_step_down_print_their_result() {
 #[test]
 fn leave_prompts_for_confirmation_with_the_agent_id() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
-        "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
+        "/v1/cluster/leave" => (200, json!({"left": "cts-02", "voters": [], "request_id": "r"})),
         _ => answers(request),
     });
     let no = agent.answer(&["leave"], "no\n");
@@ -370,14 +369,17 @@ fn cluster(index: usize, state: &str) -> Value {
            "leader": "cts-01", "epoch": 7,
            "quorum": {"mode": "quorum", "voters": 2, "alive": 2, "needed": 2, "held": true},
            "observed_by": "cts-02", "index": index, "request_id": "r",
+           "health": {"status": "healthy", "failure_tolerance": 0, "problems": []},
            "details": {"high_availability": true, "formed": true, "leading": false, "leader_since": null,
-                       "leader_why": "lowest id alive", "not_ready": null}})
+                       "leader_why": "lowest id alive", "leaderships": [], "not_ready": null,
+                       "access": {"enabled": false, "anonymous": "write", "insecure": false}}})
 }
 
 fn tasks() -> Value {
     json!({"answered_by": "cts-01",
            "tasks": [{"name": "web", "status": "unknown", "enabled": true, "activity": {"state": "idle"},
-                      "next_run": null, "source": "./web", "providers": [], "events": []}],
+                      "next_run": null, "source": "./web", "providers": [], "events": [], "grace": "10s",
+                      "obstacles": [], "summary": {"status": "in-sync", "reason": "no changes are pending"}}],
            "request_id": "r"})
 }
 

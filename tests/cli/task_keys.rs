@@ -7,7 +7,6 @@ use quorate::config::task_keys::{self, FILE_ONLY};
 use quorate::config::task_object::to_hcl;
 use quorate::config::{TaskFileError, task_file};
 use serde_json::{Value, json};
-use test_support::request::Request;
 use test_support::server::{Response, serve};
 use test_support::{Consul, Sandbox};
 
@@ -215,24 +214,15 @@ fn a_definition_that_is_shown_as_hcl_reads_back_unchanged() {
 }
 
 #[test]
-fn a_leader_that_rejects_revoke_secrets_gets_the_task_without_it() {
+fn a_rejected_definition_is_sent_only_once() {
     let sandbox = Sandbox::new();
-    let file =
-        sandbox.file("t.hcl", r#"task { name = "t" command = ["true"] policy { retries = 7 revoke_secrets = true } }"#);
-    let policy = |request: &Request| get(&serde_json::from_slice(&request.body).ok()?, "task.policy").cloned();
+    let file = sandbox.file("t.hcl", r#"task { name = "t" command = ["true"] policy { revoke_secrets = true } }"#);
+    let message = r#"property "revoke_secrets" is unsupported"#;
     for command in ["create", "deploy"] {
-        let leader = FakeApi::start(move |request| {
-            if policy(request).is_some_and(|policy| policy["revoke_secrets"] == true) {
-                let message = "request body has an error: doesn't match schema: Error at \"/task/policy\": \
-                               property \"revoke_secrets\" is unsupported";
-                return (400, json!({"error": {"message": message}, "request_id": "r"}));
-            }
-            (200, json!({"request_id": "r", "run": {"plan": ""}, "paused": false, "outcome": "applied"}))
-        });
+        let leader = FakeApi::start(move |_| (400, json!({"error": {"message": message}, "request_id": "r"})));
         let out = leader.run(&["task", command, "-auto-approve", "-task-file", file.to_str().unwrap()]);
-        assert_eq!((code(&out), stderr(&out).matches("policy.revoke_secrets").count()), (0, 1), "{out:?}");
-        let accepted = leader.seen().iter().rev().find_map(policy).unwrap();
-        assert_eq!((&accepted["retries"], accepted.get("revoke_secrets")), (&json!(7), None));
+        assert!(code(&out) == 11 && stderr(&out).contains(message), "{out:?}");
+        assert_eq!(leader.seen().iter().filter(|request| request.method == "POST").count(), 1, "{command}");
     }
 }
 

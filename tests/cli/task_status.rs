@@ -20,7 +20,7 @@ fn expect_status(site: &ApiSite, name: &str, status: &str) -> Value {
         (task["summary"]["status"] == status.replace(' ', "-")).then_some(task)
     });
     let shown = run(site, &format!("task show {name}"));
-    assert!(shown.starts_with(&format!("Status     {status}: ")), "{shown}");
+    assert!(shown.starts_with(&format!("Task       {name}\nStatus     {status}")), "{shown}");
     let list = run(site, &format!("task list {name}"));
     assert!(list.contains("  SUMMARY\n") && list.ends_with(&format!("  {status}\n")), "{list}");
     task
@@ -42,10 +42,15 @@ task { name = "later"  command = ["true"]  after = ["fails"] }
         expect_status(&site, name, status);
     }
     let status = run(&site, "status");
-    assert!(
-        status.starts_with("Status   1 failing (fails), 1 waiting, 1 running, 1 in sync, 1 disabled\n"),
-        "{status}"
-    );
+    let table = status.split("\n\n").find(|paragraph| paragraph.starts_with("TASK ")).unwrap();
+    let rows: Vec<Vec<&str>> = table
+        .lines()
+        .skip(1)
+        .map(|line| line.split("  ").filter(|cell| !cell.is_empty()).map(str::trim).take(2).collect())
+        .collect();
+    let expected =
+        [["fails", "failing"], ["later", "waiting"], ["slow", "running"], ["works", "in sync"], ["off", "disabled"]];
+    assert_eq!(rows, expected, "{status}");
     assert!(site.call(0, "POST", "/v1/tasks/slow/cancel", None).0 < 300);
     expect_status(&site, "slow", "blocked");
 }
@@ -109,16 +114,4 @@ fn status_waits_briefly_for_a_new_leader_to_load_the_tasks() {
         let shown = stdout(&agent.run(&["status"]));
         assert_eq!(shown.contains("responding"), is_reported, "{shown}");
     }
-}
-
-#[test]
-fn a_retry_does_not_fall_back_to_a_run_on_an_older_agent() {
-    let agent = FakeApi::start(|request| match request.line().as_str() {
-        "POST /v1/tasks/web/retry" => (405, json!({"error": {"message": "'POST' in an unsupported method"}})),
-        _ => answers(request),
-    });
-    let out = agent.run(&["task", "retry", "web"]);
-    assert_eq!(out.status.code(), Some(11));
-    assert!(stderr(&out).contains("older than 0.7.0"), "{out:?}");
-    assert_eq!(agent.seen().iter().filter(|request| request.method == "POST").count(), 1);
 }

@@ -95,18 +95,42 @@ fn the_verdict_follows_a_cluster_from_healthy_to_unavailable() {
 }
 
 #[test]
-fn task_show_says_what_a_task_runs_and_a_pipe_keeps_its_layout() {
+fn task_show_says_what_a_task_runs() {
     let tasks = r#"task { name = "dns"  command = ["true"]  condition "schedule" { cron = "* * * * * * *" } }
 task { name = "fw"  module = "acme/fw/panos"  enabled = false }"#;
     let mut site = ApiSite::new(1, tasks);
     site.bootstrap();
     let piped = || read(&mut terminal(&site, 80, "\"$Q\" task show dns | cat"));
-    until("the task has run twice", || piped().contains("inputs changed: none"));
-    assert_once(&piped(), &["Source true"]);
+    until("the task has run twice", || piped().matches(" success\n").count() >= 2);
+    assert_once(&piped(), &["Command true"]);
     let text = screen(&site, 80, "task show dns");
     assert_once(&text, &["Command true"]);
     assert!(!text.contains("inputs changed"), "{text}");
     assert_once(&screen(&site, 80, "task show fw"), &["Module acme/fw/panos"]);
+}
+
+#[test]
+fn a_pipe_gets_the_verbose_view_without_color_or_wrapping() {
+    let error = "the device refused the change ".repeat(6);
+    let tasks = format!(
+        r#"task {{ name = "lb"  command = ["sh", "-c", "echo {error} >&2; false"]  policy {{ retries = 0 }} }}
+task {{ name = "dns"  command = ["true"] }}
+task {{ name = "later"  command = ["true"]  after = ["lb"] }}"#
+    );
+    let mut site = ApiSite::new(1, &tasks);
+    site.bootstrap();
+    until("one task has failed and one is in sync", || {
+        let text = screen(&site, 1000, "status");
+        text.contains("failing") && text.contains("in sync")
+    });
+    for (command, task) in [("status", ""), ("task show", "lb"), ("task show", "dns")] {
+        // The ages in the two outputs differ if a second starts in between.
+        until(&format!("`{command} {task}` prints the same to a pipe"), || {
+            let piped = read(terminal(&site, 60, &format!("\"$Q\" {command} {task} | cat")).env_remove("NO_COLOR"));
+            assert_eq!(piped.contains(error.trim()), task != "dns", "{piped}");
+            piped == screen(&site, 1000, &format!("{command} -verbose {task}"))
+        });
+    }
 }
 
 #[test]

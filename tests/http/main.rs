@@ -143,13 +143,13 @@ fn the_cli_parses_real_api_responses() {
         String::from_utf8(out.stdout).unwrap()
     };
     let screen = run(&["status"]);
-    assert!(screen.contains("\nCluster  edge, reported by cts-02\nLeader   cts-02 since "), "{screen}");
-    assert!(screen.contains("\nweb   successful  "), "{screen}");
+    assert!(screen.starts_with("Cluster  edge is healthy: 3 of 3 voters, survives 1 failure. Leader: cts-02, for "), "{screen}");
+    assert!(screen.contains("\nweb   running  "), "{screen}");
     assert!(screen.contains(": exit status 1\n"), "{screen}");
     assert!(run(&["members"]).contains("\ncts-02  suspect  yes    no"));
     assert!(run(&["task", "list"]).contains("./db"));
     agent.change(|snapshot| snapshot.high_availability = false);
-    assert!(run(&["status"]).contains("\nCluster  none: cts-02 is a single agent\n"));
+    assert!(run(&["status"]).starts_with("Cluster  cts-02 is healthy: a single agent"));
 }
 
 #[test]

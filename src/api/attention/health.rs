@@ -1,37 +1,11 @@
 //! Adds details and advice to the problems in the cluster's health.
 
 use chrono::{DateTime, Utc};
-use quorate_cluster::collections::Collect as _;
-use quorate_cluster::member::MemberState;
 use quorate_cluster::no_leader;
 use quorate_core::health::ProblemKind;
 
 use super::vitals;
 use crate::bodies::{AttentionKind, Cluster, HealthProblemBody, Member, OpenEnum, ProblemBody, Subject};
-
-/// Returns the problems that degrade the cluster's health.
-pub(super) fn verdict(cluster: &Cluster) -> Vec<HealthProblemBody> {
-    cluster.health.as_ref().map_or_else(|| verdict_of_older_agent(cluster), |health| health.problems.clone())
-}
-
-/// Finds the problems in a response without `health`. They need no text, because [`explain`] has details for each.
-fn verdict_of_older_agent(cluster: &Cluster) -> Vec<HealthProblemBody> {
-    let down = cluster.members.iter().filter(|member| member.state == MemberState::Down);
-    let mut found = down.map(|member| (ProblemKind::Down, Some(&member.id))).collect_set();
-    found.extend(cluster.leader.is_none().then_some((ProblemKind::NoLeader, None)));
-    found.extend(witness_error(cluster).map(|_| (ProblemKind::Witness, None)));
-    if let Some(details) = &cluster.details {
-        let too_old = details.cluster_version.iter().flat_map(|version| &version.too_old);
-        found.extend(too_old.map(|id| (ProblemKind::TooOld, Some(id))));
-        found.extend(details.replication_faults.iter().map(|it| (ProblemKind::CannotReplicate, Some(&it.member))));
-    }
-    let bodies = found.into_iter().map(|(kind, member)| HealthProblemBody {
-        kind: kind.into(),
-        member: member.cloned(),
-        text: String::new(),
-    });
-    bodies.collect()
-}
 
 /// Returns at least one entry for a problem. Without details, that has the verdict's own text.
 pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
@@ -111,7 +85,8 @@ mod tests {
             "quorum": {"mode": "quorum", "voters": 2, "alive": 2, "needed": 2, "held": true},
             "observed_by": "a1", "index": 1, "request_id": "r",
             "details": {
-                "high_availability": true, "formed": true, "leading": true, "leader_why": "",
+                "high_availability": true, "formed": true, "leading": true, "leader_why": "", "leaderships": [],
+                "access": {"enabled": false, "anonymous": "write", "insecure": false},
                 "replication_faults": [{"member": "a2", "address": "", "protocol": "tcp", "text": "details"}],
                 "vitals": {"a2": {
                     "health_score": 0, "cannot_work": {"vault": "details"}, "certificate_expiry": "1970-01-02T00:00:00Z",
@@ -141,10 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_wider_warnings_go_beyond_the_verdict_if_there_is_one() {
-        let kinds = |health| list(&health).into_iter().map(|problem| problem.kind.to_string()).collect::<Vec<_>>();
-        let healthy = json!({"status": "healthy", "failure_tolerance": 0, "problems": []});
-        assert_eq!(kinds(healthy), ["cannot-work", "certificate"]);
-        assert_eq!(kinds(Value::Null), ["cannot-work", "certificate", "cannot-replicate"]);
+    fn only_the_wider_warnings_go_beyond_the_verdict() {
+        let problems = list(&json!({"status": "healthy", "failure_tolerance": 0, "problems": []}));
+        let kinds: Vec<_> = problems.iter().map(|problem| problem.kind.as_str()).collect();
+        assert_eq!(kinds, ["cannot-work", "certificate"]);
     }
 }

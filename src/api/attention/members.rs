@@ -15,7 +15,7 @@ use crate::bodies::{
 pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let alarms =
         cluster.alarms.iter().map(|text| ProblemBody::critical(AttentionKind::Alarm, Subject::cluster(), text));
-    let verdict = health::verdict(cluster);
+    let verdict = &cluster.health.problems;
     let explained = verdict.iter().flat_map(|problem| health::explain(problem, cluster, now));
     let mut problems: Vec<_> = alarms.chain(explained).collect();
     let Some(details) = &cluster.details else { return problems };
@@ -87,8 +87,7 @@ fn module_mismatch(
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let is_leader = cluster.leader.as_deref() == Some(id);
     let is_explained = |obstacle: &ObstacleBody| match obstacle.command.as_deref() {
-        // A leader on release 0.7 advises a restart for a missing provider block.
-        Some(command) => matches!(command, "quorate reload" | "systemctl restart quorate"),
+        Some(command) => command == "quorate reload",
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };
     let mut differing_tasks = health.differing_copies.clone();

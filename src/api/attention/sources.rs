@@ -5,9 +5,7 @@ use quorate_source::limit;
 use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, SourceBody, Subject};
 
 pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
-    // A leader of an older release sends only `consul`.
-    let sources = if tasks.sources.is_empty() { tasks.consul.as_slice() } else { &tasks.sources };
-    sources.iter().flat_map(source_problems).collect()
+    tasks.sources.iter().flat_map(source_problems).collect()
 }
 
 fn source_problems(source: &SourceBody) -> Vec<ProblemBody> {

@@ -82,7 +82,7 @@ fn only_blocks_that_both_agents_report_are_compared() {
     let text = texts(json!({"target \"fw\"": "1", "window \"freeze\"": "3"}));
     assert!(text.starts_with("a2 has other values than the leader in window \"freeze\", and"), "{text}");
     assert_eq!(texts(json!({"target \"fw\"": "1", "target \"spare\"": "4"})), "");
-    assert_eq!(texts(json!({})), "", "an older agent");
+    assert_eq!(texts(json!({})), "");
 }
 
 #[test]
@@ -111,7 +111,9 @@ fn list(vitals: &Value, tasks: &[Value]) -> Vec<ProblemBody> {
         "cluster_name": "edge", "members": [member("a1"), member("a2")], "leader": "a1", "epoch": 1,
         "quorum": {"mode": "quorum", "voters": 2, "alive": 2, "needed": 2, "held": true},
         "observed_by": "a2", "index": 1, "request_id": "r",
-        "details": {"high_availability": true, "formed": true, "leading": false, "leader_why": "", "vitals": vitals},
+        "details": {"high_availability": true, "formed": true, "leading": false, "leader_why": "", "vitals": vitals,
+                    "leaderships": [], "access": {"enabled": false, "anonymous": "write", "insecure": false}},
+        "health": {"status": "healthy", "failure_tolerance": 0, "problems": []},
     });
     let cluster: Cluster = serde_json::from_value(cluster).unwrap();
     let tasks: ClusterTasksBody =
@@ -126,7 +128,8 @@ fn task(name: &str, obstacles: &[Value]) -> Value {
     let reason = &obstacles[0];
     json!({
         "name": name, "status": "successful", "enabled": true, "activity": {"state": "idle"}, "source": "",
-        "providers": [], "events": [], "obstacles": obstacles,
+        "providers": [], "events": [], "obstacles": obstacles, "grace": "10s",
+        "summary": {"status": "waiting", "reason": ""},
         "sync": {"state": "behind", "reason": reason, "needs_person": reason["ends"] == "by-person", "overdue": false},
     })
 }

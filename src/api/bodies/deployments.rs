@@ -143,10 +143,9 @@ pub struct DeploymentBody {
     /// Whether a run with the revision succeeded. With `approval`, its plan may still need approval.
     pub ran: bool,
     /// The outcome of the change. Not stored: `planned`, `deferred`, `unchanged` or `skipped`. Stored: `waiting`,
-    /// `applied`, `failed` or `replaced`. Older leaders omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schemars(with = "Option<String>"))]
-    pub outcome: Option<ChangeOutcome>,
+    /// `applied`, `failed` or `replaced`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub outcome: ChangeOutcome,
     /// A human-readable reason why the change is not applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -196,8 +195,7 @@ pub struct ListedRevision {
     /// `current`, `candidate` (it is not validated yet), `rejected` or `replaced`.
     #[cfg_attr(test, schemars(with = "String"))]
     pub status: OpenEnum<RevisionStatus>,
-    /// `succeeded` (it was applied at least once), `failed`, `not-run`, or `unknown` for one of an earlier release.
-    #[serde(default)]
+    /// `succeeded` (it was applied at least once), `failed`, `not-run`, or `unknown` if none is recorded.
     pub outcome: String,
     /// The caller that submitted the revision, or the agent whose files it came from.
     pub by: String,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The start of the 503 message of an agent that cannot write its required audit trail. The CLI recognizes the
-/// rejection by this text, which all releases send with the general code `unavailable` or with none.
+/// rejection by this text, because it has the general code `unavailable`.
 pub const AUDIT_REJECTION: &str = "nothing was done: this agent must";
 
 /// An error response, with or without a request ID.
@@ -26,22 +26,16 @@ pub struct Failure {
 pub struct ErrorBody {
     /// The error message. The wording may change.
     pub message: String,
-    /// A stable name, such as `no-leader`; docs/api.md lists them. Absent in errors without `request_id`, and in those of
-    /// an older leader.
+    /// A stable name, such as `no-leader`; docs/api.md lists them. Absent in errors without `request_id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub code: Option<ErrorCode>,
 }
 
 impl ErrorBody {
-    /// Returns the error code. Releases before 0.4 send none, so the two retryable errors are recognized by their
-    /// messages, which can no longer change.
-    pub fn code_or_inferred(&self, status: u16) -> ErrorCode {
-        self.code.unwrap_or_else(|| match status {
-            503 if self.message.contains("no agent leads at the moment") => ErrorCode::NoLeader,
-            409 if self.message.contains("is active and cannot be updated at this time") => ErrorCode::TaskActive,
-            _ => ErrorCode::from_status(status),
-        })
+    /// Returns the error code, or else the default for the response's status.
+    pub fn code_or_default(&self, status: u16) -> ErrorCode {
+        self.code.unwrap_or_else(|| ErrorCode::from_status(status))
     }
 }
 
@@ -109,16 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_error_code_is_inferred_from_the_message_only_if_absent() {
+    fn the_status_decides_the_error_code_only_if_that_is_absent() {
         let active = "task 'a' is active and cannot be updated at this time";
         for (error, expected) in [
             (json!({"message": "other words", "code": "task-active"}), ErrorCode::TaskActive),
             (json!({"message": active, "code": "conflict"}), ErrorCode::Conflict),
             (json!({"message": active, "code": "of-a-later-release"}), ErrorCode::Other),
-            (json!({"message": active}), ErrorCode::TaskActive),
-            (json!({"message": "other words"}), ErrorCode::Conflict),
+            (json!({"message": active}), ErrorCode::Conflict),
         ] {
-            assert_eq!(ErrorBody::deserialize(&error).unwrap().code_or_inferred(409), expected, "{error}");
+            assert_eq!(ErrorBody::deserialize(&error).unwrap().code_or_default(409), expected, "{error}");
         }
     }
 }

@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct InputsBody {
     /// The request ID.
-    #[cfg_attr(test, schemars(schema_with = "request_id"))]
     pub request_id: String,
     /// The task name.
     pub task: String,
@@ -19,10 +18,4 @@ pub struct InputsBody {
     pub inputs: Map<String, Value>,
     /// Queries that have no response yet.
     pub missing: Vec<String>,
-}
-
-/// The value is always a string. The `RequestId` reference is kept for compatibility with generated clients.
-#[cfg(test)]
-fn request_id(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
-    schemars::json_schema!({"anyOf": [{"type": "string"}, generator.subschema_for::<super::RequestId>()]})
 }

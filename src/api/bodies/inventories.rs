@@ -28,7 +28,6 @@ pub struct InventoryBody {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The number of source entries that were skipped.
-    #[serde(default)]
     pub left_out_count: usize,
     /// The first 1,000 skipped entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -31,7 +31,7 @@ impl ClusterTaskBody {
 }
 
 impl ActiveRunBody {
-    /// Returns the outcome, or derives it from `success` if it is absent or from a later release.
+    /// Returns the outcome, or derives it from `success` if it is from a later release.
     fn result(&self) -> RunResult {
         self.outcome.known().unwrap_or(if self.success { RunResult::Success } else { RunResult::Failure })
     }
@@ -54,7 +54,8 @@ mod tests {
         });
         let task = json!({
             "name": "web", "status": "errored", "enabled": true, "activity": {"state": "idle"},
-            "source": "", "providers": [], "events": events,
+            "source": "", "providers": [], "events": events, "grace": "10s", "obstacles": [],
+            "summary": {"status": "failing", "reason": ""},
         });
         serde_json::from_value(task).unwrap()
     }

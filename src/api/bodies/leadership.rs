@@ -37,13 +37,13 @@ pub struct MemberHealthBody {
     /// Why the member is not ready. Absent if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
-    /// The name of its local time zone. Absent if it is an older agent.
+    /// The name of its local time zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timezone: Option<String>,
     /// The offsets of that zone from UTC in each month of this year, in seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub utc_offsets: Vec<i32>,
-    /// When the certificate of its API expires, RFC 3339. Absent if it has none, or is an older agent.
+    /// When the certificate of its API expires, RFC 3339. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expiry: Option<String>,
     /// A problem with the member's Consul service registration.
@@ -52,7 +52,7 @@ pub struct MemberHealthBody {
     /// Whether the member's disk finishes its writes, but slowly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slow_disk: bool,
-    /// The commit that the binary was built from. Absent if unknown, or for older releases.
+    /// The commit that the binary was built from. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// The tasks whose module, variables or version constraints on this agent differ from their revision.
@@ -73,7 +73,7 @@ pub struct MemberHealthBody {
     /// The tasks that the member prepared in advance. Absent if it prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<super::StandbyBody>,
-    /// The names of the member's `notify` blocks. Absent if it is an older agent.
+    /// The names of the member's `notify` blocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<Vec<String>>,
     /// When the member's latest reload failed, RFC 3339. Absent after a successful reload or a restart.
@@ -85,7 +85,7 @@ pub struct MemberHealthBody {
     /// The keys whose changes in the member's reloaded configuration await a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_restart: Vec<String>,
-    /// A hash of the values of each target and window, under keys such as `target "fw"`. Absent if it is an older agent.
+    /// A hash of the values of each target and window, under keys such as `target "fw"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub blocks: BTreeMap<String, String>,
     /// The targets and windows that the member is missing, by enabled task.

@@ -18,7 +18,6 @@ pub struct Left {
     /// The agent that left.
     pub left: String,
     /// The voters afterward; empty in mode `alive`.
-    #[serde(default)]
     pub voters: Vec<String>,
     /// How many more voters can fail afterward; absent in mode `alive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -73,7 +73,7 @@ impl NextBody {
 
 impl ObstacleBody {
     /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause or comes
-    /// [before an override](Tag::BeforeOverride), and otherwise its own text and command. That is also the fallback for an agent that sends no next step.
+    /// [before an override](Tag::BeforeOverride), and otherwise its own text and command.
     pub fn advice(&self, next: Option<&NextBody>) -> NextBody {
         if let Some(next) = next.filter(|next| next.cause.as_ref() == Some(&self.name)) {
             return next.clone();

@@ -56,7 +56,7 @@ impl<T: ApiEnum> OpenEnum<T> {
     }
 }
 
-/// The empty name, for a field that an older agent does not send.
+/// The empty name, for a body whose constructor sets the field later.
 impl<T> Default for OpenEnum<T> {
     fn default() -> Self {
         Self(Repr::Unknown(String::new()))

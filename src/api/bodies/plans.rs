@@ -52,10 +52,8 @@ pub struct DriftSeen {
     /// The human-readable difference.
     pub text: String,
     /// Up to 50 of the resources that differ, for callers with the operate role.
-    #[serde(default)]
     pub resources: Vec<ResourceChangeBody>,
     /// How many are not in `resources`.
-    #[serde(default)]
     pub more_resources: u64,
 }
 
@@ -95,13 +93,10 @@ pub struct PlanSummary {
     /// Outputs whose value changes.
     pub outputs: u64,
     /// Moved to another address.
-    #[serde(default)]
     pub moved: u64,
     /// Imported.
-    #[serde(default)]
     pub imported: u64,
     /// Removed from the state, and not destroyed.
-    #[serde(default)]
     pub forgotten: u64,
     /// `+3 ~1 -0`, or `2 moved, 1 imported` if only the state changes.
     pub text: String,
@@ -131,7 +126,6 @@ pub struct PlanText {
     /// The plan metadata.
     pub plan: PlanBody,
     /// The action for each resource, destructive actions first.
-    #[serde(default)]
     pub resources: Vec<ResourceChangeBody>,
     /// Terraform's human-readable plan output.
     pub text: String,

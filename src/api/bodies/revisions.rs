@@ -79,13 +79,11 @@ pub struct Upgrade {
     /// need approval.
     pub ran: bool,
     /// The plan ID. Send it as the parameter `revision` to apply exactly this plan.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
+    pub id: String,
     /// The outcome of the change. Not stored: `planned`, `deferred`, `unchanged` or `skipped`. Stored: `waiting`,
-    /// `applied`, `failed` or `replaced`. Older leaders omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, schemars(with = "Option<String>"))]
-    pub outcome: Option<ChangeOutcome>,
+    /// `applied`, `failed` or `replaced`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub outcome: ChangeOutcome,
     /// A human-readable reason why the change is not applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

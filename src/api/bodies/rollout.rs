@@ -53,10 +53,9 @@ pub struct ChainLink {
     pub outputs_of: Vec<String>,
     /// Whether it is in sync.
     pub sync: SyncBody,
-    /// The task's single status, as the CLI and the UI show it. Absent if an older agent responds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub summary: Option<StatusSummary>,
-    /// What happens next. Absent if there is no leader, or the leader runs an older release.
+    /// The task's single status, as the CLI and the UI show it.
+    pub summary: StatusSummary,
+    /// What happens next. Absent if there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<super::NextBody>,
 }

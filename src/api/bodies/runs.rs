@@ -11,11 +11,6 @@ use super::{OpenEnum, PlanBody, RunChangesBody, RunState};
 /// Replaces the output of a run for callers who may not read it.
 pub const REDACTED_OUTPUT: &str = "(run output requires the operate role)";
 
-/// Whether an error is [`REDACTED_OUTPUT`], or the placeholder that older agents send instead.
-pub fn is_redacted_output(error: &str) -> bool {
-    [REDACTED_OUTPUT, "(the output of runs requires the role operate)"].contains(&error)
-}
-
 /// `GET /v1/runs`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -28,9 +23,8 @@ pub struct Runs {
     pub stale_since: Option<String>,
     /// The runs, latest first.
     pub runs: Vec<RunBody>,
-    /// What the list may be missing. Absent if the agent is too old for `since`, `until` and `instance`, and ignored them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub coverage: Option<RunsCoverage>,
+    /// What the list may be missing.
+    pub coverage: RunsCoverage,
     /// The request ID.
     pub request_id: String,
 }
@@ -89,7 +83,6 @@ pub struct RunBody {
     pub end_time: Option<String>,
     /// The earliest change or scheduled time that the run covers, RFC 3339. Null if the task was in sync, or the run
     /// has not finished.
-    #[serde(default)]
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub behind_since: Option<String>,
     /// The duration in milliseconds.
@@ -106,19 +99,14 @@ pub struct RunBody {
     /// The caller that requested it.
     pub asked_by: Option<String>,
     /// The agent that executes or executed it. Null if unknown.
-    #[serde(default)]
     pub agent: Option<String>,
     /// The exit code of its last process. Null if the process was stopped or killed, or the code is unknown.
-    #[serde(default)]
     pub exit_code: Option<i32>,
     /// The ID of the revision that it used. Null if it has not ended, or had none.
-    #[serde(default)]
     pub revision: Option<String>,
     /// The number of its revision in the history of the task. Null if that is unknown.
-    #[serde(default)]
     pub revision_number: Option<u64>,
     /// Inputs that have changed since the previous run. Null if unknown.
-    #[serde(default)]
     #[cfg_attr(test, schemars(with = "ChangedInputsBody"))]
     pub changed: Option<ChangedInputsBody>,
     /// The resources that it changed. Absent if unknown, or it ran no module.
@@ -127,16 +115,12 @@ pub struct RunBody {
     /// The log metadata. Null if no log is retained.
     pub log: Option<LogBody>,
     /// The handles of the last twenty requests that the run fulfills.
-    #[serde(default)]
     pub requests: Vec<String>,
     /// Whether the run had nothing to do and started no process.
-    #[serde(default)]
     pub skipped: bool,
     /// Up to twelve instances, keys, members or service names that have changed since the previous run.
-    #[serde(default)]
     pub causes: Vec<CauseBody>,
     /// The number of causes omitted from `causes`.
-    #[serde(default)]
     pub more_causes: u32,
 }
 
@@ -183,7 +167,7 @@ impl RunBody {
 pub struct RunRequested {
     /// The request ID.
     pub request_id: String,
-    /// The handle for `GET /v1/runs?task=NAME&request=HANDLE`. Absent if there is no run, or not all agents are upgraded.
+    /// The handle for `GET /v1/runs?task=NAME&request=HANDLE`. Absent if there is no run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
     /// How many previously applied instances the run removes. Present only if the request overrides a guard.

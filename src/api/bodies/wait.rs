@@ -39,7 +39,7 @@ pub struct AwaitedTask {
     pub text: String,
     /// The task's obstacles, unless it is done.
     pub obstacles: Vec<ObstacleBody>,
-    /// What happens next, unless the task is done or the leader runs an older release.
+    /// What happens next, unless the task is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<NextBody>,
 }

@@ -117,7 +117,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         unplaced: task.no_executor_reason.clone(),
         sync: tasks.is_leader.then(|| sync_body(task.out_of_sync.as_ref())),
         obstacles: task.obstacles.iter().map(obstacle_body).collect(),
-        summary: Some(task_status::summarize(task, tasks.is_leader)),
+        summary: task_status::summarize(task, tasks.is_leader),
         next: task.next.as_ref().filter(|_| tasks.is_leader).map(next_body),
     }
 }

@@ -15,7 +15,7 @@ use crate::routes::Operation;
 use crate::server::forward;
 use crate::{Endpoint, FollowerRequests, limits};
 
-/// Lists the problems. Each agent handles this locally, so it also works without a leader or with an older one.
+/// Lists the problems. Each agent handles this locally, so it also works without a leader.
 pub(crate) async fn list(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResult {
     let task = call.query_param("task");
     let cluster = cluster::detailed_status(context.api, &context.api.handle.cluster(), call, task.is_none()).await;

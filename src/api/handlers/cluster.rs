@@ -134,11 +134,11 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         vitals: BTreeMap::new(),
         vitals_age_ms: None,
         not_ready: context.handle.health().not_ready_reason,
-        access: Some(AccessBody {
+        access: AccessBody {
             enabled: rules.is_some(),
             anonymous: rules.map_or(AnonymousPolicy::Write, |rules| rules.default).into(),
             insecure: context.insecure,
-        }),
+        },
         state_encrypted: snapshot.encrypted_at_rest.map(|encrypts| encrypts && plain_text_alarm(snapshot).is_none()),
         losses_survived: snapshot.view.has_voters().then(|| snapshot.health.failure_tolerance()),
         losses_survived_after_leave: snapshot.health.tolerance_after_leave,
@@ -287,7 +287,7 @@ fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str
         request_id: request_id.to_owned(),
         reason: view.reason.clone(),
         alarms: view.alarms.iter().cloned().chain(plain_text_alarm(snapshot)).collect(),
-        health: Some(snapshot.health.as_ref().into()),
+        health: snapshot.health.as_ref().into(),
         details: None,
     }
 }

@@ -212,7 +212,7 @@ async fn deployment_response(
         plan: plan.as_ref().map(|plan| plan.text.clone()),
         deployed: deployment.outcome.is_stored(),
         ran: deployment.outcome.has_run(),
-        outcome: Some(outcome),
+        outcome,
         reason,
         request: deployment.ticket.map(|ticket| ticket.to_string()),
         diffs,

@@ -42,7 +42,7 @@ impl ApiError {
     pub(crate) fn from_response(response: &ApiResponse) -> Option<Self> {
         let Failure { error, .. } = serde_json::from_slice(&response.body).ok()?;
         let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        Some(Self::with_code(status, error.code_or_inferred(response.status), &error.message))
+        Some(Self::with_code(status, error.code_or_default(response.status), &error.message))
     }
 
     /// Creates a 400 error for an invalid request.

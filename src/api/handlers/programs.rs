@@ -78,6 +78,6 @@ pub(super) async fn add_warnings(context: &LeaderContext<'_>, spec: &TaskSpec, w
     }
     if !unchecked.is_empty() {
         let ids = unchecked.join(", ");
-        warnings.push(format!("the command's program was not checked on {ids}: no response, or an older release"));
+        warnings.push(format!("the command's program was not checked on {ids}: no response"));
     }
 }

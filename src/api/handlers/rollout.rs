@@ -41,7 +41,7 @@ pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
             after: spec.run.rollout.after.iter().map(ToString::to_string).collect(),
             outputs_of: spec.output_dependencies().map(ToString::to_string).collect(),
             sync: sync_body(task.out_of_sync.as_ref()),
-            summary: Some(task_status::summarize(task, tasks.is_leader)),
+            summary: task_status::summarize(task, tasks.is_leader),
             next: task.next.as_ref().map(next_body),
         })
     };

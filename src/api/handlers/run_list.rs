@@ -164,7 +164,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
         answered_by: context.cluster.view.observer.to_string(),
         stale_since: context.stale_since.map(rfc3339),
         runs,
-        coverage: Some(coverage),
+        coverage,
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))

@@ -48,8 +48,8 @@ pub(crate) async fn step(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
 /// Handles one step on this agent.
 pub(crate) async fn respond(handle: &Handle, call: &Call<'_>) -> ApiResult {
     let backup = backup(handle)?;
-    let unsupported_step = |_| ApiError::invalid("the leader does not support this step: upgrade it");
-    Ok(execute_step(backup, serde_json::from_str(call.query).map_err(unsupported_step)?, call).await?)
+    let step = serde_json::from_str(call.query).map_err(|error| ApiError::invalid(format!("invalid step: {error}")))?;
+    Ok(execute_step(backup, step, call).await?)
 }
 
 async fn execute_step(backup: &Backup, step: Step, call: &Call<'_>) -> Result<ApiResponse, BackupError> {

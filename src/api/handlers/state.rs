@@ -250,7 +250,6 @@ mod tests {
         let ok = |task: &str, request| Ok((task.to_owned(), request));
         for (method, target, expected) in [
             ("GET", "/v1/cluster/state", ok("", StateRequest::List)),
-            ("GET", "/v1/cluster/state/", ok("", StateRequest::List)),
             ("GET", "/v1/cluster/state/fw", ok("fw", StateRequest::Get { version: None })),
             ("GET", "/v1/cluster/state/fw?version=3", ok("fw", StateRequest::Get { version: Some(3) })),
             ("PUT", "/v1/cluster/state/fw", ok("fw", StateRequest::Push { content: b"x".to_vec(), force: false })),

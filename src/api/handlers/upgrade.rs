@@ -50,8 +50,8 @@ pub(crate) async fn upgrade(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
         plan: deployment.plan.as_ref().map(|plan| plan.text.clone()),
         upgraded: deployment.outcome.is_stored() && deployment.is_new(),
         ran: deployment.outcome.has_run(),
-        id: Some(deployment.id.to_string()),
-        outcome: Some(outcome),
+        id: deployment.id.to_string(),
+        outcome,
         reason,
     };
     Ok(deploy::respond(call, &deployment, &body))

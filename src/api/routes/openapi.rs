@@ -48,14 +48,6 @@ const COMMON_ERRORS: [u16; 3] = [401, 403, 429];
 /// Additional errors of every route that the leader handles.
 const LEADER_ERRORS: [u16; 5] = [400, 408, 413, 503, 504];
 
-/// Old names of schemas, each with its present name. Generated clients have types with the old names.
-const DEPRECATED: [(&str, &str); 4] = [
-    ("TaskShown", "TaskBody"),
-    ("TasksNow", "ClusterTasksBody"),
-    ("TaskNow", "ClusterTaskBody"),
-    ("RunNow", "ActiveRunBody"),
-];
-
 /// The rows with a description.
 pub(super) fn documented_routes() -> impl Iterator<Item = (Route, Description)> {
     TABLE.iter().zip(descriptions()).filter_map(|(route, description)| Some((*route, description?)))
@@ -79,9 +71,6 @@ pub(super) fn document() -> Value {
         request_schemas.take_definitions(true).into_iter().chain(response_schemas.take_definitions(true))
     {
         assert!(schemas.insert(name.clone(), schema).is_none(), "two schemas are called {name}");
-    }
-    for (old, current_name) in DEPRECATED {
-        schemas.insert(old.to_owned(), deprecated(&schemas[current_name], current_name));
     }
     json!({
         "openapi": "3.1.0",
@@ -211,17 +200,6 @@ fn errors(generator: &mut SchemaGenerator) -> Value {
     errors
 }
 
-/// A copy of a schema for its old name. It refers to other schemas by their old names too.
-fn deprecated(schema: &Value, current_name: &str) -> Value {
-    let reference = |name| format!("\"#{SCHEMAS}/{name}\"");
-    let text =
-        DEPRECATED.iter().fold(schema.to_string(), |text, (old, new)| text.replace(&reference(new), &reference(old)));
-    let mut copy: Value = serde_json::from_str(&text).unwrap();
-    copy["deprecated"] = true.into();
-    copy["description"] = format!("The old name of {current_name}.").into();
-    copy
-}
-
 /// Rewrites a schema to describe the wire format rather than the Rust representation.
 fn simplify(schema: &mut Schema) {
     let Some(schema) = schema.as_object_mut() else { return };
@@ -235,7 +213,7 @@ fn simplify(schema: &mut Schema) {
     for (name, field) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
         let Some(field) = field.as_object_mut() else { continue };
         if field.shift_remove("default").is_some() {
-            // A field has a default because an older leader does not send it.
+            // A field with a default may be missing from a request, or from the response of the previous release.
             required.retain(|other| other != name);
         } else if !required.iter().any(|other| other == name) {
             remove_null(field);
@@ -277,21 +255,11 @@ fn every_operation_has_a_unique_id_and_a_success_response() {
 }
 
 #[test]
-fn old_names_of_schemas_stay_as_deprecated() {
-    let schemas = &document()["components"]["schemas"];
-    for name in ["TaskShown", "TasksNow", "TaskNow", "RunNow"] {
-        assert_eq!((&schemas[name]["deprecated"], &schemas[name]["type"]), (&json!(true), &json!("object")), "{name}");
-    }
-    assert_eq!(schemas["TasksNow"]["properties"]["tasks"]["items"]["$ref"], "#/components/schemas/TaskNow");
-    assert_eq!(schemas["ClusterTasksBody"].get("deprecated"), None);
-}
-
-#[test]
 fn schemas_distinguish_required_nullable_and_optional_fields() {
     let task = &document()["components"]["schemas"]["ClusterTaskBody"];
     let required_and_type =
         |name: &str| (task["required"].as_array().unwrap().contains(&json!(name)), &task["properties"][name]["type"]);
     assert_eq!(required_and_type("next_run"), (true, &json!(["string", "null"])));
     assert_eq!(required_and_type("unplaced"), (false, &json!("string")));
-    assert_eq!(required_and_type("timeout"), (false, &json!(["string", "null"])), "older leaders do not send it");
+    assert_eq!(required_and_type("obstacles"), (true, &json!("array")));
 }

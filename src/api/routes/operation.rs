@@ -138,12 +138,11 @@ impl Operation {
     }
 }
 
-/// Strips a trailing slash where it is allowed: on CTS collections, except when creating, and on the state list
-/// (deprecated).
+/// Strips a trailing slash where it is allowed: on CTS collections, except when creating.
 fn strip_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
     let is_allowed = match path {
         "/v1/tasks/" | "/v1/status/tasks/" => method != "POST",
-        "/v1/status/" | "/v1/cluster/state/" => method == "GET",
+        "/v1/status/" => method == "GET",
         _ => false,
     };
     if is_allowed { path.trim_end_matches('/') } else { path }
@@ -365,22 +364,19 @@ mod tests {
     #[test]
     fn a_path_with_an_empty_segment_is_not_canonical() {
         let is_plain = |method, path| Operation::parse(method, path).is_canonical;
-        for path in ["/v1/cluster/state//db", "//v1/status", "/v1/tokens/", "/v1/tasks//run", "/v1/tasks/web/"] {
+        for path in [
+            "/v1/cluster/state/",
+            "/v1/cluster/state//db",
+            "//v1/status",
+            "/v1/tokens/",
+            "/v1/tasks//run",
+            "/v1/tasks/web/",
+        ] {
             assert!(!is_plain("GET", path) && !is_plain("POST", path), "{path}");
         }
         assert!(is_plain("GET", "/v1/tasks/") && is_plain("PATCH", "/v1/tasks/") && !is_plain("POST", "/v1/tasks/"));
         for path in ["/", "/livez", "/v1/status/tasks/web", "/v1/tokens"] {
             assert!(is_plain("GET", path) && is_plain("POST", path), "{path}");
         }
-    }
-
-    #[test]
-    fn the_list_of_states_may_end_in_a_slash() {
-        let list = Operation::parse("GET", "/v1/cluster/state/");
-        assert_eq!(
-            (list.is_canonical, list.route.path, list.required_permission().scope),
-            (true, "/v1/cluster/state", Scope::Any)
-        );
-        assert!(!Operation::parse("PUT", "/v1/cluster/state/").is_canonical);
     }
 }

@@ -35,11 +35,10 @@ This page is generated from the code.
 ";
 
 fn error_codes() -> String {
-    let mut text =
-        "\n<a id=\"codes-of-errors\"></a>\n\n## Error codes\n\nMessages may be reworded, but codes never change. \
-         Later releases may add codes. Errors that CTS sends without `request_id` have no code, nor do errors \
-         from a leader older than 0.4.\n\n| `error.code` | meaning |\n|---|---|\n"
-            .to_owned();
+    let mut text = "\n## Error codes\n\nMessages may be reworded, but codes never change. \
+         Later releases may add codes. Errors that CTS sends without `request_id` have no code.\
+         \n\n| `error.code` | meaning |\n|---|---|\n"
+        .to_owned();
     for (name, meaning) in ErrorCode::DESCRIBED {
         writeln!(text, "| `{name}` | {meaning} |").unwrap();
     }
@@ -122,8 +121,5 @@ fn the_api_reference_page_is_up_to_date() {
         }
     }
     generated::check(&format!("docs/{}", responses::PAGE), &responses.page(&document));
-    generated::check(
-        "docs/api.md",
-        &format!("{table}{}\n<a id=\"each-request\"></a>\n\n## Endpoints\n{details}", error_codes()),
-    );
+    generated::check("docs/api.md", &format!("{table}{}\n## Endpoints\n{details}", error_codes()));
 }

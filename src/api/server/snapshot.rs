@@ -42,15 +42,13 @@ impl Transfer {
         self.is_stale = stale.map_err(|cause| cause.response(&self.operation.call(&self.request)))?;
         let (id, remaining_bytes) =
             self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|rejection| {
-                let (status, cause) = match (rejection.status, ApiError::from_response(&rejection)) {
-                    (503 | 504, Some(cause)) => (StatusCode::SERVICE_UNAVAILABLE, cause),
-                    (404, _) => (StatusCode::CONFLICT, ApiError::conflict("the leader is too old to save a snapshot")),
-                    _ => return rejection,
+                let (503 | 504, Some(cause)) = (rejection.status, ApiError::from_response(&rejection)) else {
+                    return rejection;
                 };
                 let has_data = self.handle.cluster().view.no_data_advice.is_none();
                 let owner = if has_data { "this agent's" } else { "a surviving agent's" };
                 let advice = format!("{cause}; -stale saves {owner} local copy");
-                ApiError::with_code(status, cause.code(), advice)
+                ApiError::with_code(StatusCode::SERVICE_UNAVAILABLE, cause.code(), advice)
                     .to_response(ErrorFormat::WithRequestId, &self.request.request_id)
             })?;
         let head = ApiResponse { status: 200, content_type: snapshot::MEDIA_TYPE.to_owned(), body: Vec::new() };

@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-/// Whether the agent sees a leader with a quorum. Older agents send no `health`.
+/// Whether the agent sees a leader with a quorum.
 fn has_leader(view: &Value) -> bool {
     !view["leader"].is_null() && view["health"]["status"] != HealthStatus::Unavailable.as_str()
 }

@@ -100,8 +100,8 @@ impl Connection {
         self.http.request(method, format!("{}{target}", self.base)).headers(self.headers.clone())
     }
 
-    /// Checks that the agent is alive and returns the response headers. A client error, such as 403, counts as alive.
-    pub(super) async fn probe(&self) -> Result<HeaderMap, ClientError> {
+    /// Checks that the agent is alive. A client error, such as 403, counts as alive.
+    pub(super) async fn probe(&self) -> Result<(), ClientError> {
         let result = self.request(GET_LIVE).timeout(PROBE_TIMEOUT).send().await;
         let response = result.map_err(|error| self.transport_error(&error))?;
         if response.status().is_server_error() {
@@ -110,10 +110,9 @@ impl Connection {
                 format!("/livez returned {}", response.status()),
             ));
         }
-        let headers = response.headers().clone();
         // Reading the body frees the connection for the next request.
         drop(Response::unframed(self, response).body().await);
-        Ok(headers)
+        Ok(())
     }
 
     /// Returns the status of a read, or `None` if there is no response in time.

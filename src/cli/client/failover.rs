@@ -138,7 +138,7 @@ impl Agents {
         let next = tokio::select! {
             biased;
             probe_result = self.connections[from].probe() => match probe_result {
-                Ok(_) => return Ok(from),
+                Ok(()) => return Ok(from),
                 Err(error) => self.next_alive(from, &[]).await.map_err(|tls_error| tls_error.unwrap_or(error))?,
             },
             Ok(next) = delayed_failover => next,
@@ -158,7 +158,7 @@ impl Agents {
     async fn next_alive(&self, from: usize, skipped: &[usize]) -> Result<usize, Option<ClientError>> {
         let probe = |(position, rank): (usize, u32)| async move {
             sleep(STAGGER * rank).await;
-            self.connections[position].probe().await.map(|_| position)
+            self.connections[position].probe().await.map(|()| position)
         };
         let candidates = self.others(from).filter(|position| !skipped.contains(position));
         let mut probes: FuturesUnordered<_> = candidates.zip(0..).map(probe).collect();

@@ -21,7 +21,7 @@ const SERVICE_DIR: &str = "/var/lib/quorate";
 /// Connects to the local agent. A caller with credentials is still limited to their role.
 ///
 /// `cause` is the error from the default address. It is returned if this host has no agent.
-pub(super) async fn connect(
+pub(super) fn connect(
     address: &Address,
     token: Option<&Token>,
     cause: ClientError,
@@ -39,14 +39,7 @@ pub(super) async fn connect(
         }
         Ok(Some(path)) => {
             let agent = Connection::new(&format!("unix://{}", path.display()), address, token)?;
-            if token.is_none() {
-                return Ok(agent);
-            }
-            let agent = agent.with_header(USE_TOKEN_HEADER, "true");
-            if agent.probe().await?.contains_key(USE_TOKEN_HEADER) {
-                return Ok(agent);
-            }
-            "the local agent is too old to check a token on its socket: run this command without one".to_owned()
+            return Ok(if token.is_some() { agent.with_header(USE_TOKEN_HEADER, "true") } else { agent });
         }
     };
     let advice =

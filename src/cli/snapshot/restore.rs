@@ -110,9 +110,6 @@ fn check(client: &Client, endpoint: &Endpoint, header: &Header) -> Result<Value,
             {
                 std::thread::sleep(RETRY_PAUSE);
             }
-            Err(ClientError::Api { status, .. }) if status == 404 => {
-                return Err("an agent is too old to restore snapshots: upgrade all agents".to_owned());
-            }
             response => return response.map_err(|error| error.to_string()),
         }
     }

@@ -15,7 +15,6 @@ use super::file::{CHUNK_SIZE, TempSnapshot, VerifiedSnapshot};
 use super::progress::Progress;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
-use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::file_argument::Destination;
 use crate::cli::output::{Failure, pretty, print_message};
@@ -83,16 +82,12 @@ fn save_from_agent(args: &SaveArgs, file: &mut TempSnapshot) -> Result<(), Strin
         progress.advance(bytes.len(), reader.size());
         file.write(bytes)
     });
-    let data_dir_hint = "for a stopped agent, use -data-dir DIR";
     match stream_result {
         Ok(write_result) => write_result.map_err(|error| error.to_string()),
         Err(error) if has_started => {
             Err(format!("the transfer was interrupted, possibly by a leader change: try again\n{error}"))
         }
-        Err(error) if error.is_connection_refused() => Err(format!("{error}\n{data_dir_hint}")),
-        Err(ClientError::Api { status, .. }) if status == 404 => {
-            Err(format!("this agent is too old to save a snapshot; {data_dir_hint}"))
-        }
+        Err(error) if error.is_connection_refused() => Err(format!("{error}\nfor a stopped agent, use -data-dir DIR")),
         Err(error) => Err(error.to_string()),
     }
 }

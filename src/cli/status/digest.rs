@@ -5,7 +5,7 @@ pub(in crate::cli) mod steps;
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{
-    ActivityState, ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SummaryStatus, SyncState, is_redacted_output,
+    ActivityState, ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, REDACTED_OUTPUT, SummaryStatus,
 };
 use quorate_core::task::ObstacleKind;
 use quorate_core::task::report::LAST_RUN_FAILED;
@@ -40,7 +40,7 @@ impl<'a> Digest<'a> {
             task.enabled
                 && (obstacle.command.is_some() || obstacle.name == ObstacleKind::SourceFailing)
                 && !obstacle.chosen
-                || task.summary.as_ref().is_some_and(|summary| summary.reason == clean(&obstacle.text))
+                || task.summary.reason == clean(&obstacle.text)
                 || sync::out_of_sync(task)
                     .and(task.next.as_ref())
                     .is_some_and(|next| next.cause.as_ref() == Some(&obstacle.name))
@@ -64,20 +64,16 @@ impl<'a> Digest<'a> {
         if obstacles.iter().any(|it| it.name == ObstacleKind::SourceFailing) {
             obstacles.retain(|it| it.name != ObstacleKind::NoInputs);
         }
-        let status =
-            task.summary.as_ref().map_or_else(|| status_from_older_agent(task), |summary| summary.status.clone());
+        let status = task.summary.status.clone();
         obstacles.retain(|it| status != SummaryStatus::Running || it.name != ObstacleKind::Paused);
-        let has_failed = task.summary.as_ref().map_or(status == SummaryStatus::Failing, |it| it.error.is_some());
+        let has_failed = task.summary.error.is_some();
         let error = failed_run_error(task).filter(|_| has_failed).map(error_summary::summarize);
         // Until its first failing run finishes, only the summary has the cause.
-        let error = error.or_else(|| task.summary.as_ref()?.error.as_deref().map(clean));
+        let error = error.or_else(|| task.summary.error.as_deref().map(clean));
         let unexplained = obstacles.iter().filter(|it| it.name != ObstacleKind::Retry || error.is_none());
         let mut reasons: Vec<String> =
             unexplained.filter_map(|obstacle| describe(&task.advice_for(obstacle))).collect();
         reasons.dedup_by(|later, earlier| earlier.ends_with(later.as_str()));
-        if task.summary.is_none() && task.sync.is_none() {
-            reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
-        }
         Self { task, now, status, error, reasons, similar: Vec::new(), obstacles }
     }
 
@@ -129,7 +125,7 @@ impl<'a> Digest<'a> {
 
     /// Whether the agent withheld the error from this token.
     pub(in crate::cli) fn is_output_hidden(&self) -> bool {
-        self.error.as_deref().is_some_and(is_redacted_output)
+        self.error.as_deref() == Some(REDACTED_OUTPUT)
     }
 
     pub(in crate::cli) fn full_error(&self) -> Option<&'a str> {
@@ -178,7 +174,9 @@ impl<'a> Digest<'a> {
     }
 
     fn detail_without_error(&self) -> String {
-        join(self.reasons.iter().cloned().chain(self.outlook()))
+        let activity = &self.task.activity;
+        let remark = activity.why.clone().filter(|_| activity.state == ActivityState::Running);
+        join(self.reasons.iter().cloned().chain(self.outlook()).chain(remark))
     }
 
     /// Returns the next step of a task that has an obstacle to show. Without one from the agent, the first obstacle decides.
@@ -239,22 +237,4 @@ fn describe(advice: &NextBody) -> Option<String> {
 
 fn failed_run_error(task: &ClusterTaskBody) -> Option<&str> {
     task.failed_run()?.error.as_deref()
-}
-
-/// Approximates the status for an agent that sends none. Without a sync state, an idle task has its CTS status,
-/// and is never called in sync.
-fn status_from_older_agent(task: &ClusterTaskBody) -> OpenEnum<SummaryStatus> {
-    let status = match &task.sync {
-        _ if !task.enabled => SummaryStatus::Disabled,
-        _ if task.is_held() => SummaryStatus::Blocked,
-        _ if task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()) => SummaryStatus::NeedsApproval,
-        _ if task.failed_run().is_some() => SummaryStatus::Failing,
-        Some(sync) if sync.needs_person => SummaryStatus::Blocked,
-        _ if task.activity.state == ActivityState::Running => SummaryStatus::Running,
-        Some(sync) if sync.state != SyncState::InSync => SummaryStatus::Waiting,
-        Some(_) => SummaryStatus::InSync,
-        None if task.activity.state == ActivityState::Idle => return OpenEnum::parse(task.status.as_str()),
-        None => SummaryStatus::Waiting,
-    };
-    status.into()
 }

@@ -94,15 +94,13 @@ fn build_report(client: &Client, cluster_json: &Value) -> Result<Report, ClientE
     Ok(Report { cluster, tasks: tasks.ok(), problems, json })
 }
 
-/// Fetches the problem list. Computes it locally if the agent is older than 0.4, or if the leader just failed to
-/// respond, because the agent would wait for the leader again.
+/// Fetches the problem list. Computes it locally if the leader just failed to respond, because the agent would wait
+/// for the leader again.
 fn fetch_problems(client: &Client, inputs: AttentionInputs<'_>) -> Vec<ProblemBody> {
     if let Ok(tasks) = inputs.tasks
         && tasks.stale_since.is_none()
-        && let Ok(mut list) = client.fetch::<AttentionBody>(GET_ATTENTION)
+        && let Ok(list) = client.fetch::<AttentionBody>(GET_ATTENTION)
     {
-        // An agent older than 0.8.0 does not do this itself.
-        attention::withhold_dismissals(&mut list.problems, tasks);
         return list.problems;
     }
     let definitions = if attention::needs_definitions(inputs.cluster) {

@@ -2,11 +2,12 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{
-    ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member, OpenEnum,
-    Quorum,
+    AccessBody, ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member,
+    OpenEnum, Quorum, StatusSummary,
 };
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::task::report::RunResult;
+use serde_json::json;
 
 /// Returns a three-member cluster with one member down, and the current time.
 pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
@@ -25,8 +26,10 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
         state_since: since.map(str::to_owned),
         role: String::new(),
     };
+    let problem = json!({"kind": "down", "member": "cts-03", "text": "cts-03 is down"});
+    let health = json!({"status": "degraded", "failure_tolerance": 0, "problems": [problem]});
     let cluster = Cluster {
-        health: None,
+        health: serde_json::from_value(health).unwrap(),
         cluster_name: "edge".to_owned(),
         members: vec![
             member(1, "alive", Some("2026-11-23T04:00:00.123Z")),
@@ -53,7 +56,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
             vitals: std::collections::BTreeMap::new(),
             vitals_age_ms: None,
             not_ready: None,
-            access: None,
+            access: AccessBody { enabled: false, anonymous: OpenEnum::parse("write"), insecure: false },
             state_encrypted: None,
             losses_survived: None,
             replication_faults: Vec::new(),
@@ -83,18 +86,18 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         revision: None,
         revision_number: None,
     };
-    let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
+    let task = |name: &str, status: &str, state: &str, summary: StatusSummary, events| ClusterTaskBody {
         candidate: None,
         files_rolled_back: false,
         repository_rolled_back: false,
         directory: None,
         sync: None,
-        summary: None,
+        enabled: summary.status.as_str() != "disabled",
+        summary,
         next: None,
         obstacles: Vec::new(),
         name: name.to_owned(),
         status: OpenEnum::parse(status),
-        enabled,
         activity: Activity {
             state: OpenEnum::parse(state),
             since: Some("2026-11-23T04:03:01Z".to_owned()),
@@ -129,6 +132,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         revision: None,
     };
     let run_error = "exit status 1\n\u{1b}[31mcannot reach the firewall";
+    let failing = StatusSummary { error: Some("cannot reach the firewall".to_owned()), ..summary("failing", "") };
     ClusterTasksBody {
         answered_by: "cts-01".to_owned(),
         stale_since: None,
@@ -141,13 +145,24 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         sources: Vec::new(),
         executors: Vec::new(),
         tasks: vec![
-            task("web", "successful", true, "idle", vec![run(true, "2026-11-23T04:00:02.250Z", None)]),
-            task("db", "errored", true, "retrying", vec![run(false, "2026-11-23T04:01:13Z", Some(run_error))]),
-            task("new", "unknown", false, "idle", vec![]),
-            task("dns", "unknown", true, "running", vec![]),
+            task(
+                "web",
+                "successful",
+                "idle",
+                summary("in-sync", ""),
+                vec![run(true, "2026-11-23T04:00:02.250Z", None)],
+            ),
+            task("db", "errored", "retrying", failing, vec![run(false, "2026-11-23T04:01:13Z", Some(run_error))]),
+            task("new", "unknown", "idle", summary("disabled", ""), vec![]),
+            task("dns", "unknown", "running", summary("running", ""), vec![]),
         ],
         request_id: "r".to_owned(),
     }
+}
+
+/// Returns a task's status, without an error.
+pub(super) fn summary(status: &str, reason: &str) -> StatusSummary {
+    StatusSummary { status: OpenEnum::parse(status), reason: reason.to_owned(), error: None }
 }
 
 /// Returns two executors, one of them drained.

@@ -1,10 +1,8 @@
 //! Renders a task's sync status: since when and why it is out of sync, and how to fix that. The text comes from the
 //! API.
 
-use std::collections::BTreeMap;
-
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SummaryStatus, SyncBody, SyncState};
+use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SyncBody, SyncState};
 use quorate_core::task::ObstacleKind;
 use quorate_core::task::next::{Actor, NextAction};
 
@@ -35,33 +33,8 @@ pub(in crate::cli) fn with_sync_status(activity: Cell, task: &ClusterTaskBody) -
     }
 }
 
-/// Whether the task's status is "in sync". An older agent sends no status, so the sync state is the fallback.
-fn is_in_sync(task: &ClusterTaskBody) -> bool {
-    match &task.summary {
-        Some(summary) => summary.status == SummaryStatus::InSync,
-        None => task.sync.as_ref().is_some_and(|sync| sync.state == SyncState::InSync),
-    }
-}
-
-/// Summarizes sync status if the agent reports it, such as `160 of 200 in sync, 40 behind (38 failed, 2 guard)`.
-pub(super) fn summary(tasks: &[ClusterTaskBody]) -> Option<String> {
-    tasks.first()?.sync.as_ref()?;
-    let behind_count = tasks.iter().filter_map(out_of_sync).count();
-    let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
-    for reason in tasks.iter().filter_map(reason) {
-        *reasons.entry(reason.name.as_str()).or_default() += 1;
-    }
-    let reasons: Vec<String> = reasons.iter().map(|(name, count)| format!("{count} {name}")).collect();
-    let behind_note =
-        if behind_count == 0 { String::new() } else { format!(", {behind_count} behind ({})", reasons.join(", ")) };
-    let drifted_count = tasks.iter().filter_map(|task| task.drift.as_ref()?.found.as_ref()).count();
-    let drift = if drifted_count == 0 { String::new() } else { format!("; {drifted_count} with drift") };
-    let in_sync = tasks.iter().filter(|task| is_in_sync(task)).count();
-    Some(format!("{in_sync} of {} in sync{behind_note}{drift}", tasks.len()))
-}
-
 /// Formats a start time as ` since 04:00:00, for 3m13s`. Empty if the time is unknown.
-pub(super) fn format_since(timestamp: Option<&str>, now: DateTime<FixedOffset>) -> String {
+fn format_since(timestamp: Option<&str>, now: DateTime<FixedOffset>) -> String {
     let timestamp = timestamp.and_then(|timestamp| time::parse(timestamp, &now));
     timestamp.map_or_else(String::new, |timestamp| {
         format!(" since {}, for {}", time::format_time(timestamp, now), time::format_duration(now - timestamp))

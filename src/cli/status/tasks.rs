@@ -3,11 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{
-    ActiveRunBody, Activity, ActivityState, AttentionKind, ClusterTaskBody, OpenEnum, ProblemBody, Progress,
-    SummaryStatus,
-};
-use quorate_cluster::collections::Collect as _;
+use quorate_api::bodies::{ActiveRunBody, Activity, ActivityState, ClusterTaskBody, OpenEnum, Progress};
 use quorate_core::task::Trigger;
 use quorate_core::task::report::{RunResult, Status};
 
@@ -20,9 +16,6 @@ use super::{summary, sync};
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
 const WAIT_REASON_CHARS_MAX: usize = 26;
-
-/// The maximum number of waiting tasks to explain individually. Above this, the summary line counts their reasons.
-const REASONS_MAX: usize = 4;
 
 /// A column of a task table. Each command and view selects its own from the same row.
 #[derive(Debug, Clone, Copy)]
@@ -38,10 +31,8 @@ pub(in crate::cli) enum Column {
     Took,
     Trigger,
     Where,
-    Activity,
-    ActivityAndSync,
-    /// Like `ActivityAndSync`, but a task without an executor always "waits".
-    PlacementAndSync,
+    /// The activity and the sync state.
+    Now,
     Source,
 }
 
@@ -65,7 +56,7 @@ impl Column {
             Self::Took => "TOOK",
             Self::Trigger => "TRIGGER",
             Self::Where => "WHERE",
-            Self::Activity | Self::ActivityAndSync | Self::PlacementAndSync => "NOW",
+            Self::Now => "NOW",
             Self::Source => "SOURCE",
         }
     }
@@ -84,11 +75,8 @@ impl Column {
             Self::Took => plain(latest_event.map_or_else(String::new, |run| format_run_duration(run, now))),
             Self::Trigger => plain(latest_event.map_or("", |run| &run.trigger)),
             Self::Where => plain(task.agent.as_deref().unwrap_or("-")),
-            Self::Activity => activity_cell(task, now),
-            Self::PlacementAndSync if task.unplaced.is_some() => {
-                sync::with_sync_status(cell(Style::Warn, "waits"), task)
-            }
-            Self::ActivityAndSync | Self::PlacementAndSync => sync::with_sync_status(activity_cell(task, now), task),
+            Self::Now if task.unplaced.is_some() => sync::with_sync_status(cell(Style::Warn, "waits"), task),
+            Self::Now => sync::with_sync_status(activity_cell(task, now), task),
             Self::Source => plain(&task.source),
         }
     }
@@ -110,38 +98,6 @@ pub(in crate::cli) fn terminal_table(rows: &[Digest<'_>], verbose_columns: &[Col
             table.note(row.style(), &format!("Also affects {}", row.similar_names()), usize::MAX);
         }
     }
-    table
-}
-
-/// Builds the piped task table of `status`. A waiting task's reason appears below its row, unless `problems` already covers it.
-pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Table {
-    let columns = [Column::Task, Column::RunStatus, Column::LastRun, Column::Took, Column::Trigger, Column::Activity];
-    let mut table = Column::table(&columns);
-    let is_explained = |task: &ClusterTaskBody| {
-        problems.iter().any(|it| it.kind == AttentionKind::Behind && it.subject.name == task.name)
-    };
-    let waiting_count = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
-    // Between a run's attempts, no problem has the error yet.
-    let mut shown_errors = problems.iter().filter_map(|problem| problem.error.as_ref()).collect_set();
-    let errors_max = shown_errors.len() + REASONS_MAX;
-    for task in tasks {
-        table.row(Column::cells(&columns, &Digest::new(task, now)));
-        if waiting_count <= REASONS_MAX && !is_explained(task) {
-            add_reason(&mut table, task, now);
-        }
-        let error = task
-            .summary
-            .as_ref()
-            .filter(|summary| summary.status == SummaryStatus::Failing)
-            .and_then(|summary| summary.error.as_ref());
-        if let Some(error) = error
-            && shown_errors.len() < errors_max
-            && shown_errors.insert(error)
-        {
-            table.note(Style::Bad, &format!("Last error: {error}"), usize::MAX);
-        }
-    }
-    summary::add_column(&mut table, tasks.iter().map(|task| task.summary.as_ref()));
     table
 }
 

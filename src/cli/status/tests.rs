@@ -2,13 +2,13 @@
 
 use quorate_api::attention::{AttentionInputs, problems};
 use quorate_api::bodies::{
-    AccessBody, ActivityState, AttentionKind, OpenEnum, Quorum, SourceBody, SourceFaultBody, Subject, SyncState,
+    ActivityState, AttentionKind, ClusterTaskBody, ClusterTasksBody, OpenEnum, ProblemBody, Quorum, SourceBody,
+    SourceFaultBody, Subject, SyncState,
 };
 use quorate_cluster::settings::LeadershipMode;
 use serde_json::json;
 
-use super::super::table::WIDTH;
-use super::samples::{sample, sample_tasks};
+use super::samples::{sample, sample_tasks, summary};
 use super::*;
 
 /// Renders the status output, with the problems that an agent would derive from these responses.
@@ -20,8 +20,7 @@ pub(super) fn render(
 ) -> String {
     let tasks = tasks.as_ref().map_err(String::as_str);
     let problems = problems(AttentionInputs { cluster, tasks, states: Ok(&[]), definitions: &[] }, now.to_utc());
-    let render = if view.is_terminal { terminal::render } else { super::render };
-    render(cluster, tasks.ok(), &problems, now, view)
+    layout::render(cluster, tasks.ok(), &problems, now, view)
 }
 
 #[test]
@@ -41,11 +40,12 @@ fn an_unreadable_consul_is_reported() {
         waiting,
         faults,
     };
-    let screen =
-        |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, View::PIPED);
+    let screen = |consul| {
+        render(&cluster, &Ok(ClusterTasksBody { sources: vec![consul], ..sample_tasks() }), now, View::UNWRAPPED)
+    };
     let away = screen(consul(vec![fault(&["service \"web\"", "key \"a\""])], 0));
     assert!(
-        away.contains("Consul at localhost:8500: 2 of 3 queries failed, retrying") && away.contains("(for 1h59m)"),
+        away.contains("Consul at localhost:8500: 2 of 3 queries failed, retrying") && away.contains("(for 119m)"),
         "{away}"
     );
     let one = screen(consul(vec![fault(&["service \"web\""])], 0));
@@ -58,25 +58,25 @@ fn an_unreadable_consul_is_reported() {
 fn the_status_has_the_expected_text() {
     let (cluster, now) = sample();
     let expected = "\
-Cluster  edge, reported by cts-02
-Leader   cts-01 since 04:00:01 (3m12s), epoch 7: lowest id alive, after cts-03 went down
-Quorum   held: 2 of 3 voters alive, 2 needed
+Cluster  edge is degraded: 2 of 3 voters, survives no failure. Leader: cts-01, for 3m
+Down     no response from cts-03 at 10.0.0.3:8559. Start it, or check the network. If it is gone for good, run \
+         `quorate force-leave cts-03`
+Epoch    7: lowest id alive, after cts-03 went down
 
 MEMBER  STATE  FOR    VOTER  API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
 cts-02  alive  6h50m  yes    10.0.0.2:8558  0.1.0    this agent
 cts-03  down   -      yes    10.0.0.3:8558  0.1.0
 
-Failed   task db: the last run failed (for 2m0s)
-         Last error: cannot reach the firewall
-Down     this agent at 10.0.0.2:8559 gets no response from cts-03 at 10.0.0.3:8559
-TASK  STATUS      LAST RUN              TOOK   TRIGGER    NOW
-web   successful  04:00:02 (3m10s ago)  1.2s   take-over  idle, next at 04:05:00
-db    errored     04:01:13 (2m0s ago)   1m12s  take-over  tries again in 7s
-new   unknown     never                                   disabled
-dns   unknown     never                                   running for 12s
+TASK  STATUS    SINCE  LAST RUN              TOOK   TRIGGER    DETAIL
+db    failing          04:01:13 (2m0s ago)   1m12s  take-over  cannot reach the firewall
+dns   running   12s    never
+web   in sync   3m     04:00:02 (3m10s ago)  1.2s   take-over  next run in 107s
+new   disabled         never
+
+To see the output of db: quorate task logs db
 ";
-    assert_eq!(render(&cluster, &Ok(sample_tasks()), now, View::PIPED), expected);
+    assert_eq!(render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED), expected);
 }
 
 #[test]
@@ -86,15 +86,15 @@ fn an_error_before_the_last_run_is_not_shown() {
     let failed = tasks.tasks[1].events[0].clone();
     tasks.tasks[0].events.push(failed);
     tasks.tasks.truncate(1);
-    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
-    assert!(text.contains("\nweb   successful  04:00:02") && !text.contains("error"), "{text}");
+    let text = render(&cluster, &Ok(tasks), now, View::UNWRAPPED);
+    assert!(text.contains("\nweb   in sync  3m     04:00:02") && !text.contains("firewall"), "{text}");
 }
 
 #[test]
 fn configured_tasks_deleted_at_runtime_are_listed() {
     let (cluster, now) = sample();
     let deleted = vec!["dns".to_owned(), "fw".to_owned()];
-    let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, View::PIPED);
+    let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, View::UNWRAPPED);
     assert!(
         text.contains(
             "\nDeleted  dns, fw: in the leader's configuration, but deleted at runtime; `quorate task create"
@@ -109,9 +109,11 @@ fn the_command_for_an_unsaved_state_can_be_copied() {
     let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
     let problem =
         ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state("fw"), said).with_command(&command);
-    let text = attention::render(&[problem], &[], Section::Notes, sample().1, View::PIPED);
-    let expected = format!("State    {said}\n");
-    assert_eq!(text, format!("{expected}         {command}\n"));
+    let (cluster, now) = sample();
+    for view in [View::terminal(100), View::UNWRAPPED] {
+        let text = layout::render(&cluster, None, std::slice::from_ref(&problem), now, view);
+        assert!(text.contains(&format!("\nState    {said}\n         {command}\n")), "{text}");
+    }
 }
 
 #[test]
@@ -119,11 +121,9 @@ fn executor_load_is_shown_when_members_execute_runs() {
     let (cluster, now) = sample();
     let mut tasks = ClusterTasksBody { executors: super::samples::executors(), ..sample_tasks() };
     let why = "waits for a member that may run it (labels site=ams): none is here";
+    tasks.tasks[0] = behind("web", &json!({"name": "no-executor", "text": why, "ends": "by-itself", "chosen": false}));
     tasks.tasks[0].unplaced = Some(why.to_owned());
-    tasks.tasks[0].activity.state = ActivityState::Waiting.into();
-    tasks.tasks[0].activity.why = Some(why.to_owned());
-    tasks.tasks[0].activity.until = None;
-    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
+    let text = render(&cluster, &Ok(tasks), now, View::UNWRAPPED);
     let expected = "\
 MEMBER  STATE  FOR    VOTER  RUNS         API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    3/8          10.0.0.1:8558  0.1.0    leader
@@ -131,7 +131,7 @@ cts-02  alive  6h50m  yes    0/4 drained  10.0.0.2:8558  0.1.0    this agent
 cts-03  down   -      yes    -            10.0.0.3:8558  0.1.0
 ";
     assert!(text.contains(expected), "{text}");
-    assert!(text.contains("\n    waits for a member that may run it (labels site=ams): none is here\n"), "{text}");
+    assert!(text.contains(&format!("  {why}\n")), "{text}");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn witnesses_are_labeled_in_the_status_output() {
     for member in &mut cluster.members[1..] {
         member.role = "witness".to_owned();
     }
-    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
     assert!(text.contains("10.0.0.2:8558  0.1.0    witness, this agent\n"), "{text}");
     assert!(text.contains("10.0.0.3:8558  0.1.0    witness\n"), "{text}");
 }
@@ -154,20 +154,17 @@ fn problems_come_first_with_their_reasons() {
     cluster.quorum.alive = 1;
     cluster.quorum.held = false;
     cluster.members.truncate(1);
+    cluster.health.problems.clear();
     let tasks = Err("no agent leads at the moment: 2 of 3 voters are down".to_owned());
     let expected = "\
+Cluster  edge is unavailable (no leader): 2 of 3 voters are down
 ALARM    two agents use the id cts-02
-
-Cluster  edge, reported by cts-02
-Leader   none: 2 of 3 voters are down
-Quorum   lost: 1 of 3 voters alive, 2 needed
+Tasks    unknown: no agent leads at the moment
 
 MEMBER  STATE  FOR    VOTER  API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
-
-Tasks    unknown: no agent leads at the moment
 ";
-    assert_eq!(render(&cluster, &tasks, now, View::PIPED), expected);
+    assert_eq!(render(&cluster, &tasks, now, View::UNWRAPPED), expected);
 }
 
 #[test]
@@ -180,27 +177,26 @@ fn cached_task_status_is_shown_when_there_is_no_leader() {
         stale_since: Some("2026-11-23T04:02:00Z".to_owned()),
         ..sample_tasks()
     };
-    let text = render(&cluster, &Ok(stale), now, View::PIPED);
-    let line = "\nTasks    cached on cts-02 at 04:02:00 (1m13s ago): there is no leader, so no tasks run\nTASK ";
-    assert!(text.contains(line) && text.contains("\nweb   successful"), "{text}");
+    let text = render(&cluster, &Ok(stale), now, View::UNWRAPPED);
+    let line = "\nTasks    cached on cts-02 at 04:02:00 (1m13s ago): none run without a leader\n\nTASK ";
+    assert!(text.contains(line) && text.contains("\nweb   in sync"), "{text}");
 }
 
 #[test]
-fn a_long_wait_reason_is_printed_below_its_task() {
-    let (cluster, now) = sample();
-    let mut tasks = sample_tasks();
-    tasks.tasks.truncate(2);
-    let whys = ["for the next leader", "waiting for the interrupted run of cts-01 (epoch 6)"];
-    for (task, why) in tasks.tasks.iter_mut().zip(whys) {
-        task.events.clear();
-        task.activity.state = ActivityState::Waiting.into();
-        task.activity.why = Some(why.to_owned());
-        task.activity.until = None;
-    }
-    tasks.tasks[1].activity.until = Some((now + chrono::TimeDelta::seconds(3)).to_rfc3339());
-    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
-    assert!(text.contains("waits for the next leader\n"), "{text}");
-    assert!(text.contains("  waits\n    waits for the interrupted run of cts-01 (epoch 6), 3s left\n"), "{text}");
+fn a_waiting_task_shows_its_reason_and_the_time_left() {
+    let reason = "waiting for the interrupted run of cts-01 (epoch 6)";
+    let until = "2026-11-23T04:03:16Z";
+    let obstacle = json!({"name": "former-run", "text": reason, "ends": "at", "until": until, "chosen": false});
+    let text = piped(vec![behind("db", &obstacle)]);
+    assert!(text.contains(&format!("  {reason}; resumes in 3s\n")), "{text}");
+}
+
+#[test]
+fn a_run_that_is_being_stopped_says_so() {
+    let mut task = sample_tasks().tasks.remove(3);
+    task.activity.why = Some("deleted: will be removed when this run finishes".to_owned());
+    let text = piped(vec![task]);
+    assert!(text.ends_with("  deleted: will be removed when this run finishes\n"), "{text}");
 }
 
 #[test]
@@ -214,21 +210,20 @@ fn bootstrapping_is_not_shown_as_quorum_loss_and_its_reason_appears_once() {
         details.not_ready = Some(cluster.reason.clone());
     }
     let tasks = Err(format!("no agent leads at the moment: {}", cluster.reason));
-    let text = render(&cluster, &tasks, now, View::PIPED);
-    assert!(text.contains("\nQuorum   not yet: a new cluster needs 3 agents\n"), "{text}");
+    let text = render(&cluster, &tasks, now, View::UNWRAPPED);
+    assert!(text.starts_with("Cluster  edge has not formed yet (no leader): "), "{text}");
     assert_eq!(text.matches("the seed a:1").count(), 1, "{text}");
 }
 
 #[test]
 fn single_agent_mode_and_alive_leadership_mode_are_shown() {
     let (mut cluster, now) = sample();
-    if let Some(details) = &mut cluster.details {
-        details.high_availability = false;
-    }
     cluster.quorum.mode = LeadershipMode::Alive.into();
-    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
-    assert!(text.starts_with("Cluster  none: cts-02 is a single agent\n"), "{text}");
-    assert!(text.contains("Quorum   not needed (leadership = \"alive\"): a network partition"), "{text}");
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
+    assert!(text.contains("a network partition may cause two leaders (leadership = \"alive\")"), "{text}");
+    cluster.details.as_mut().unwrap().high_availability = false;
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
+    assert!(text.starts_with("Cluster  cts-01 is degraded: a single agent, without failover\n"), "{text}");
 }
 
 #[test]
@@ -246,8 +241,8 @@ fn the_output_fits_with_names_of_any_length() {
             run.error = run.error.as_ref().map(|_| "e".repeat(5000));
         }
     }
-    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
-    assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
+    let text = render(&cluster, &Ok(tasks), now, View { is_verbose: true, ..View::terminal(100) });
+    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
 }
 
 #[test]
@@ -255,8 +250,8 @@ fn access_control_is_shown_when_it_is_on() {
     let (mut cluster, now) = sample();
     let mut line = |enabled: bool, anonymous: &str| {
         let access = AccessBody { enabled, anonymous: OpenEnum::parse(anonymous), insecure: false };
-        cluster.details.as_mut().unwrap().access = Some(access);
-        let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
+        cluster.details.as_mut().unwrap().access = access;
+        let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
         text.lines().find_map(|line| line.strip_prefix("Access   ").map(str::to_owned))
     };
     assert_eq!(line(false, "write"), None);
@@ -271,7 +266,9 @@ fn the_consul_witness_is_shown_with_its_current_state() {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let witness = WitnessBody { names, alone: false, error: error.map(str::to_owned) };
         cluster.details.as_mut().unwrap().witness = Some(witness);
-        let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
+        let problems = Vec::from_iter(error.map(|_| json!({"kind": "witness", "text": ""})));
+        cluster.health.problems = serde_json::from_value(problems.into()).unwrap();
+        let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
         text.lines().find(|line| line.starts_with("Witness")).unwrap().to_owned()
     };
     assert_eq!(shown(&["a1", "a2"], None), "Witness  in Consul: lists a1 and a2; each can continue without the other");
@@ -283,12 +280,20 @@ fn the_consul_witness_is_shown_with_its_current_state() {
 }
 
 /// Returns a task that has been out of sync since 04:00:00.
-pub(super) fn behind(name: &str, reason: &Value) -> quorate_api::bodies::ClusterTaskBody {
+pub(super) fn behind(name: &str, reason: &Value) -> ClusterTaskBody {
     let mut task = sample_tasks().tasks.remove(0);
     let needs_person = reason["ends"] == "by-person";
     let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});
     (task.name, task.sync) = (name.to_owned(), serde_json::from_value(sync).unwrap());
+    task.summary =
+        summary(if needs_person { "blocked" } else { "waiting" }, reason["text"].as_str().unwrap_or_default());
     task
+}
+
+/// Renders the sample cluster with these tasks, as a pipe gets it.
+fn piped(tasks: Vec<ClusterTaskBody>) -> String {
+    let (cluster, now) = sample();
+    render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::UNWRAPPED)
 }
 
 pub(super) fn guard(text: &str, command: &str) -> Value {
@@ -297,87 +302,93 @@ pub(super) fn guard(text: &str, command: &str) -> Value {
 
 #[test]
 fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
-    let (cluster, now) = sample();
     let command = format!("quorate task run {}", "n".repeat(120));
-    let retry =
-        json!({"name": "retry", "text": "it follows", "ends": "at", "until": "2026-11-23T04:03:20Z", "chosen": false});
-    let tasks = vec![behind("fw", &retry), behind("lb", &guard(&"§".repeat(2000), &command))];
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
-    let top = "Tasks    0 of 2 in sync, 2 behind (1 guard, 1 retry)\n\n\
-               Behind   lb has been behind since 04:00:00, for 3m13s (guard):\n";
-    assert!(text.starts_with(top) && text.contains(&format!(": {command}\n")), "{text}");
-    assert_eq!(text.matches('§').count(), 2000);
-    assert!(text.contains("(retry): it follows\n    Resumes at 04:03:20 (in 7s)\n"), "{text}");
+    let until = "2026-11-23T04:03:20Z";
+    let retry = json!({"name": "retry", "text": "it follows", "ends": "at", "until": until, "chosen": false});
+    let text = piped(vec![behind("fw", &retry), behind("lb", &guard(&"§".repeat(2000), &command))]);
+    assert!(text.contains(&format!("  {}\nfw ", "§".repeat(2000))), "{text}");
+    assert!(text.contains(&format!(": {command}\n")), "{text}");
+    assert!(text.contains("an attempt failed; next retry in 7s\n"), "{text}");
 }
 
 #[test]
-fn a_problem_starts_with_the_status_of_its_task() {
-    let (cluster, now) = sample();
-    let mut task = behind("lb", &guard("too few", "quorate task run lb"));
-    task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "too few"})).unwrap();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
-    assert!(text.contains("Behind   lb is blocked, behind since 04:00:00"), "{text}");
-    assert!(!text.contains("Blocked:"), "{text}");
+fn a_row_starts_with_the_status_of_its_task() {
+    let text = piped(vec![behind("lb", &guard("too few", "quorate task run lb"))]);
+    assert!(text.contains("\nlb    blocked  3m  "), "{text}");
+    assert_eq!(text.matches("too few").count(), 1, "{text}");
 }
 
 #[test]
 fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
-    let (cluster, now) = sample();
     for (name, ends) in [("earlier-task", "by-itself"), ("failed", "by-person")] {
         let mut task = behind("lb", &json!({"name": name, "text": "other", "ends": ends, "chosen": false}));
-        task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "Consul is down"})).unwrap();
-        let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
-        assert_eq!(text.matches("Blocked: Consul is down\n").count(), 1, "{text}");
+        let cause = json!({"name": "no-executor", "text": "no member matches", "ends": "by-itself", "chosen": false});
+        task.obstacles = vec![serde_json::from_value(cause).unwrap()];
+        task.summary = summary("blocked", "no member matches");
+        assert_eq!(super::summary::blocked_note(&task).as_deref(), Some("Blocked: no member matches"));
+        let text = piped(vec![task]);
+        assert_eq!(text.matches("other; no member matches\n").count(), 1, "{text}");
     }
 }
 
 #[test]
-fn a_disabled_task_is_not_counted_as_in_sync() {
-    let (cluster, now) = sample();
+fn a_held_task_lists_the_resources_to_check() {
+    let mut obstacle = guard("the task is held", "quorate state dismiss lb");
+    obstacle["name"] = json!("held");
+    let mut task = behind("lb", &obstacle);
+    let hold = json!({
+        "reason": "lost-apply", "held": true, "text": "the task is held", "command": "quorate state dismiss lb",
+        "since": "2026-11-23T04:00:00Z", "resources": [{"address": "module.lb.pool", "action": "create"}],
+    });
+    task.holds = vec![serde_json::from_value(hold).unwrap()];
+    let text = piped(vec![task]);
+    assert_eq!(text.matches("Check first: module.lb.pool.").count(), 1, "{text}");
+}
+
+#[test]
+fn a_disabled_task_is_not_shown_as_in_sync() {
     let mut task = behind("lb", &Value::Null);
     task.sync.as_mut().unwrap().state = SyncState::InSync.into();
-    task.summary = serde_json::from_value(json!({"status": "disabled", "reason": "disabled"})).unwrap();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
-    assert!(text.contains("1 disabled") && text.contains("0 of 1 in sync"), "{text}");
+    task.summary = summary("disabled", "disabled");
+    let text = piped(vec![task]);
+    assert!(text.contains("\nlb    disabled") && !text.contains("in sync"), "{text}");
 }
 
 #[test]
-fn two_hundred_different_problems_stay_on_one_screen() {
+fn two_hundred_different_problems_stay_on_one_screen_but_a_pipe_gets_all() {
     let (cluster, now) = sample();
-    let tasks = (0..200).map(|it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), "c"))).collect();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
-    assert!(text.lines().count() <= 30 && text.contains("197 more not shown"), "{text}");
+    let tasks: Vec<_> = (0..200).map(|it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), "c"))).collect();
+    assert_eq!(piped(tasks.clone()).matches(" are gone\n").count(), 200);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::terminal(100));
+    assert!(text.lines().count() <= 30 && text.contains("195 blocked"), "{text}");
 }
 
 #[test]
-fn grouped_tasks_show_their_own_resume_time() {
-    let (cluster, now) = sample();
-    let until = |time: &str| {
-        let until = format!("2026-11-23T{time}Z");
-        json!({"name": "guard", "text": "equal", "ends": "at", "until": until, "chosen": false})
-    };
+fn tasks_with_the_same_cause_show_their_own_resume_time() {
     let mut tasks = vec![behind("t0", &guard("equal", "quorate task run t0"))];
-    for (name, time) in [("t1", "04:05:00"), ("t2", "04:05:00"), ("t3", "04:09:00")] {
-        let mut task = behind(name, &until(time));
-        task.sync.as_mut().unwrap().overdue = true;
-        tasks.push(task);
+    for (name, time) in [("t1", "04:05:00"), ("t2", "04:09:00")] {
+        let until = format!("2026-11-23T{time}Z");
+        tasks.push(behind(
+            name,
+            &json!({"name": "guard", "text": "equal", "ends": "at", "until": until, "chosen": false}),
+        ));
     }
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
-    assert!(text.contains("Also affects t2, t3 (resumes at 04:09:00)\n"), "{text}");
+    let text = piped(tasks);
+    assert!(text.contains("equal; resumes in 107s\nt2 ") && text.contains("equal; resumes in 5m\n"), "{text}");
     assert!(text.contains("override the guard of t0: quorate task run t0\n"), "{text}");
 }
 
 #[test]
-fn the_error_of_an_attempt_is_shown_once() {
-    let (cluster, now) = sample();
+fn the_long_error_of_an_attempt_is_shown_once() {
     let retry = json!({"name": "retry", "text": "an attempt failed", "ends": "by-itself", "chosen": false});
-    let summary = json!({"status": "failing", "reason": "an attempt failed", "error": "no master socket"});
+    let error = "cannot connect to the master socket /run/haproxy/master.sock";
     let mut tasks: Vec<_> = (0..6).map(|number| behind(&format!("t{number}"), &retry)).collect();
     for task in &mut tasks {
-        task.summary = serde_json::from_value(summary.clone()).unwrap();
+        task.summary = summary("failing", "an attempt failed");
+        task.summary.error = Some(error.to_owned());
     }
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
-    assert_eq!(text.matches("Last error: no master socket").count(), 1, "{text}");
+    let text = piped(tasks);
+    assert_eq!([error, "same as t0"].map(|fact| text.matches(fact).count()), [1, 5], "{text}");
 }
 
 #[test]
@@ -389,6 +400,6 @@ fn an_ineligible_agent_is_not_shown_as_ready() {
         "cts-02": {"health_score": 0, "standby": standby, "cannot_work": {"consul": "connection refused"}},
     });
     cluster.details.as_mut().unwrap().vitals = serde_json::from_value(vitals).unwrap();
-    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::UNWRAPPED);
     assert!(text.contains("cts-02: 4 of 4 prepared, but cannot run tasks; cts-01: ready for 4 of 4 tasks"), "{text}");
 }

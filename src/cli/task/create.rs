@@ -20,7 +20,6 @@ use super::super::exit::Exit;
 use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
-use super::older_leader::send_task;
 use super::warnings;
 
 /// Flags of `task create`.
@@ -79,7 +78,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     };
     print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
     let plan_failure = |error| to_failure("generate plan for", &error);
-    let response = send_task(&client, CREATE_TASK.with("run", "inspect"), &request).map_err(plan_failure)?;
+    let response = client.send(CREATE_TASK.with("run", "inspect"), &request).map_err(plan_failure)?;
     let inspection: InspectResponse = client.deserialize(&response).map_err(plan_failure)?;
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
@@ -106,11 +105,8 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         format!("==> Creating task '{display_name}'...\n\n")
     })?;
     let response = during_run(&name, || {
-        send_task(
-            &client,
-            args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }),
-            &request,
-        )
+        client
+            .send(args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
     });
     let created: CreateResponse =
         response.and_then(|value| client.deserialize(&value)).map_err(|error| to_failure("create", &error))?;

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_api::Endpoint;
-use quorate_api::bodies::{BatchBody, ChangeOutcome, DeployRequest, ErrorCode};
-use quorate_api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
+use quorate_api::bodies::{ChangeOutcome, DeployRequest, ErrorCode};
+use quorate_api::endpoints::{DEPLOY_TASK, ROLL_BACK_TASK, UPGRADE_TASK};
 use quorate_report::error_summary;
 use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::older_leader::send_task;
 use super::{deploy, upgrade, warnings};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
@@ -32,9 +31,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PLAN_RETRIES: usize = 2;
 /// How leaders report an interrupted plan. Its error code is that of any failed plan.
 const INTERRUPTED: &str = "error: it was interrupted: ";
-
-/// Part of the error from a 0.4 leader, which does not record task directories.
-const DIRECTORY_UNSUPPORTED: &str = "unknown field `directory`";
 
 /// Flags shared by `task deploy`, `rollback` and `upgrade`.
 #[derive(Debug, Args)]
@@ -198,8 +194,7 @@ impl ChangeWorkflow<'_> {
     /// Applies a plan that the user reviewed.
     pub(super) fn apply_plan(&self, plan_report: &Report) -> Report {
         let parameter = if self.change == Change::Upgrade { "revision" } else { "plan" };
-        // An older leader identifies an upgrade plan only by its revision.
-        let id = plan_report.json["id"].as_str().or(plan_report.json["to"]["id"].as_str()).unwrap_or_default();
+        let id = plan_report.json["id"].as_str().unwrap_or_default();
         let send = || self.send(&self.endpoint().with(parameter, id), &DeployRequest::default());
         self.recover(self.build_report(during_run(self.task, send)))
     }
@@ -247,7 +242,7 @@ impl ChangeWorkflow<'_> {
         let reason = if *outcome == ChangeOutcome::Failed && reason.contains('\n') {
             format!("{reason}\nCause: {}", error_summary::summarize(reason))
         } else {
-            crate::cli::client_error::label_override(reason)
+            reason.to_owned()
         };
         let revision = match &json["to"] {
             Value::Null => "the new revision".to_owned(),
@@ -290,15 +285,11 @@ impl ChangeWorkflow<'_> {
         self.flags.print(&format!("==> {}\n", clean_lines(&text).replace('\n', "\n    ")))
     }
 
-    /// Sends an idempotent `record_only` request. Returns `None` if the leader is too old to record deployments.
-    pub(super) fn record(&self, request: &DeployRequest) -> Option<Report> {
-        let mut report = self.build_report(self.send(&self.endpoint(), request));
-        if report.outcome == ChangeOutcome::Unknown {
-            report = self.build_report(self.send(&self.endpoint(), request));
-        }
-        let is_unsupported =
-            report.json["error"]["message"].as_str().is_some_and(|it| it.contains(DIRECTORY_UNSUPPORTED));
-        (!is_unsupported).then_some(report)
+    /// Sends an idempotent `record_only` request, and repeats it once if the response is lost.
+    pub(super) fn record(&self, request: &DeployRequest) -> Report {
+        let send = || self.build_report(self.send(&self.endpoint(), request));
+        let report = send();
+        if report.outcome == ChangeOutcome::Unknown { send() } else { report }
     }
 
     fn endpoint(&self) -> Endpoint {
@@ -313,30 +304,7 @@ impl ChangeWorkflow<'_> {
     /// Sends the first request of a change.
     fn submit(&self, endpoint: Endpoint, request: &DeployRequest) -> Report {
         let request = DeployRequest { message: self.flags.message.clone(), ..request.clone() };
-        let is_rejected_with = |response: &Result<Value, ClientError>, fragment: &str| match response {
-            Err(ClientError::Api { status: StatusCode::BAD_REQUEST, message, .. }) => message.contains(fragment),
-            _ => false,
-        };
-        let mut endpoint = endpoint.with("change_id", &self.flags.change_id);
-        let mut response = self.send(&endpoint, &request);
-        // An older leader plans in the task's own run slot.
-        if self.flags.inspect && is_rejected_with(&response, "takes run=inspect") {
-            endpoint = endpoint.without("speculative");
-            response = self.send(&endpoint, &request);
-        }
-        // An older leader may not support change IDs or commits. The user requested neither, so retry without them.
-        if is_rejected_with(&response, "takes run=inspect") {
-            endpoint = endpoint.without("change_id");
-            response = self.send(&endpoint, &request);
-        }
-        if is_rejected_with(&response, DIRECTORY_UNSUPPORTED) {
-            let batch = request.batch.clone().map(|batch| BatchBody { directory: None, ..batch });
-            response = self.send(&endpoint, &DeployRequest { batch, ..request.clone() });
-        }
-        if is_rejected_with(&response, "unknown field `commit`") {
-            response = self.send(&endpoint, &DeployRequest { commit: None, ..request });
-        }
-        self.build_report(response)
+        self.build_report(self.send(&endpoint.with("change_id", &self.flags.change_id), &request))
     }
 
     /// Sends a request, retrying while the task has an active run.
@@ -344,7 +312,7 @@ impl ChangeWorkflow<'_> {
         let body = json!(request);
         let mut has_notified = false;
         loop {
-            match send_task(self.client, endpoint.clone(), &body) {
+            match self.client.send(endpoint.clone(), &body) {
                 Err(error) if error.has_code(ErrorCode::TaskActive) => {}
                 response => return response,
             }
@@ -366,10 +334,8 @@ impl ChangeWorkflow<'_> {
             Err(ClientError::Api { change: Some(json), .. }) => Value::clone(json),
             _ => json!({"task": self.task}),
         };
-        let outcome = ChangeOutcome::deserialize(&json["outcome"]).unwrap_or_else(|_| match &response {
-            Ok(json) => self.legacy_outcome(json),
-            Err(error) => outcome_from_error(error),
-        });
+        let outcome = ChangeOutcome::deserialize(&json["outcome"])
+            .unwrap_or_else(|_| response.as_ref().err().map_or(ChangeOutcome::Unknown, outcome_from_error));
         json["outcome"] = json!(outcome);
         if let Err(error) = response {
             json["error"] = json!({"message": error.to_string()});
@@ -378,16 +344,6 @@ impl ChangeWorkflow<'_> {
             }
         }
         Report { outcome, json }
-    }
-
-    fn legacy_outcome(&self, response: &Value) -> ChangeOutcome {
-        if response["deployed"] != true && response["upgraded"] != true {
-            ChangeOutcome::Planned
-        } else if response["ran"] == true && self.client.call(GET_PLAN.with_path_param(self.task)).is_err() {
-            ChangeOutcome::Applied
-        } else {
-            ChangeOutcome::Waiting
-        }
     }
 }
 
@@ -399,10 +355,6 @@ fn outcome_from_error(error: &ClientError) -> ChangeOutcome {
         | ClientError::Api { code: ErrorCode::OutcomeUnknown, .. }
         | ClientError::Api { status: StatusCode::GATEWAY_TIMEOUT | StatusCode::BAD_GATEWAY, .. } => {
             ChangeOutcome::Unknown
-        }
-        // An older leader reports only in the message text that the revision was stored.
-        ClientError::Api { status, message, .. } if message.starts_with("the task has revision") => {
-            if *status == StatusCode::CONFLICT { ChangeOutcome::Waiting } else { ChangeOutcome::Failed }
         }
         _ => ChangeOutcome::Refused,
     }

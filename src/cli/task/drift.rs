@@ -56,11 +56,15 @@ mod tests {
         let checked = DateTime::parse_from_rfc3339("2026-11-23T03:59:30Z").unwrap();
         let run = |(index, (trigger, outcome, count)): (usize, &(&str, &str, u64))| {
             let end_time = checked + chrono::TimeDelta::seconds(60 * i64::try_from(index).unwrap() - 30);
-            let summary = json!({"add": count, "change": 0, "destroy": 0, "outputs": 0, "text": ""});
+            let summary = json!({
+                "add": count, "change": 0, "destroy": 0, "outputs": 0, "moved": 0, "imported": 0, "forgotten": 0,
+                "text": "",
+            });
             let run = json!({
                 "id": "", "task": "dns", "state": "ended", "trigger": trigger, "outcome": outcome,
                 "end_time": end_time.to_rfc3339(), "changed": {"inputs": [], "more": 0},
                 "changes": {"summary": summary, "resources": [], "more_resources": count},
+                "requests": [], "skipped": false, "causes": [], "more_causes": 0,
             });
             serde_json::from_value(run).unwrap()
         };

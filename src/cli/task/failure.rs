@@ -1,4 +1,4 @@
-//! Renders a failed run's error for a terminal: one attempt, with its original lines.
+//! Renders a failed run's error: one attempt, with its original lines.
 
 use quorate_report::error_summary::{Attempts, same_cause, strip_colors, without_repeats};
 

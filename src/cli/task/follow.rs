@@ -168,7 +168,7 @@ pub(super) fn check_not_rejected(client: &Client, name: &str, attempted_run: &Ru
     }
 }
 
-/// Infers which run serves a request. Clusters with an agent of version 0.2 or earlier return no request handle.
+/// Infers which run serves a request. A leader whose cluster version is below 7 returns no request handle.
 struct RunSearch {
     /// The runs from before the request.
     earlier_run_ids: BTreeSet<String>,

@@ -25,12 +25,12 @@ pub(super) fn fetch(client: &Client, name: &str) -> Result<(Value, InputsBody), 
 }
 
 /// Returns the causes of the latest runs, by run ID.
-pub(super) fn run_causes(runs: &[RunBody], view: View) -> BTreeMap<String, Vec<String>> {
-    runs.iter().map(|run| (run.id.clone(), format_causes(run, view))).collect_map()
+pub(super) fn run_causes(runs: &[RunBody]) -> BTreeMap<String, Vec<String>> {
+    runs.iter().map(|run| (run.id.clone(), format_causes(run))).collect_map()
 }
 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
-fn format_causes(run: &RunBody, view: View) -> Vec<String> {
+fn format_causes(run: &RunBody) -> Vec<String> {
     let cause_lines = run.causes.iter().map(|cause| {
         let sign = match cause.change.known() {
             Some(ChangeAction::Added) => '+',
@@ -39,7 +39,7 @@ fn format_causes(run: &RunBody, view: View) -> Vec<String> {
         };
         format!("{sign} {} {}", cause.name, cause.address.as_deref().unwrap_or_default())
     });
-    let changed = run.changed.iter().filter(|changes| !view.is_terminal || !changes.inputs.is_empty());
+    let changed = run.changed.iter().filter(|changes| !changes.inputs.is_empty());
     let counts = changed.map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
     let omitted_note = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
     let skipped_note = run.skipped.then(|| "skipped: there was nothing to apply".to_owned());
@@ -59,7 +59,7 @@ fn format_changed_inputs(changes: &ChangedInputsBody) -> String {
     });
     let mut parts: Vec<String> = names.collect();
     parts.extend((changes.more > 0).then(|| format!("{} more", changes.more)));
-    if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
+    parts.join(", ")
 }
 
 /// Every variable, with one line for each of its entries.
@@ -131,7 +131,7 @@ mod tests {
             inputs: inputs.as_object().unwrap().clone(),
             missing: vec!["service \"api\"".to_owned()],
         };
-        let text = render(&body, View::PIPED);
+        let text = render(&body, View::UNWRAPPED);
         assert!(text.contains("No response yet for service \"api\"\n"), "{text}");
         assert!(text.contains("web.n1.dc1  web 10.0.0.7:80 passing\n") && text.contains("cfg/size   big\n"), "{text}");
         assert!(text.contains("web-9    web 10.0.0.9:80 passing\n"), "{text}");
@@ -149,6 +149,5 @@ mod tests {
         let inputs = vec![it("service", "web", [1, 2, 0]), it("key", "a/b", [0, 0, 1]), it("member", "a3", [1, 0, 0])];
         let text = format_changed_inputs(&ChangedInputsBody { inputs, more: 4 });
         assert_eq!(text, "service web +1 ~0 -2, key a/b changed, member a3 new, 4 more");
-        assert_eq!(format_changed_inputs(&ChangedInputsBody::default()), "none");
     }
 }

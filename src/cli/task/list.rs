@@ -16,8 +16,8 @@ use crate::cli::list_args::ListArgs;
 use crate::cli::output::{Failure, pretty, print_message, print_stdout};
 use crate::cli::status::digest::{Digest, steps};
 use crate::cli::status::tasks::{Column, terminal_table};
-use crate::cli::status::{add_reason, holds, summary, sync};
-use crate::cli::table::Table;
+use crate::cli::status::{add_reason, holds, sync};
+use crate::cli::table::{Table, plain};
 use crate::cli::view::ViewArgs;
 
 /// Flags of `task list`.
@@ -43,9 +43,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     if args.behind {
         // An empty list would wrongly suggest that all tasks are in sync.
         if response.stale_since.is_some() || response.tasks.iter().any(|task| task.sync.is_none()) {
-            let reason =
-                if response.stale_since.is_some() { "no leader is reachable" } else { "the leader is older than 0.3" };
-            return Err(Failure::new(format!("cannot determine which tasks are behind, because {reason}")));
+            return Err(Failure::new("cannot determine which tasks are behind, because no leader is reachable"));
         }
         response.tasks.retain(|task| sync::out_of_sync(task).is_some());
     }
@@ -82,15 +80,16 @@ pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
     let delegation_enabled = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
     let mut columns = vec![Column::Task, Column::Enabled, Column::RunStatus, Column::LastRun];
     columns.extend(delegation_enabled.then_some(Column::Where));
-    columns.extend([Column::PlacementAndSync, Column::Source]);
+    columns.extend([Column::Now, Column::Source]);
     let mut table = Column::table(&columns).truncate_last_column_only();
     for task in tasks {
         table.row(Column::cells(&columns, &Digest::new(task, now)));
         add_reason(&mut table, task, now);
-        if let Some(error) = task.summary.as_ref().and_then(|summary| summary.error.as_ref()) {
+        if let Some(error) = &task.summary.error {
             table.note(Style::Bad, &format!("Last error: {error}"), usize::MAX);
         }
     }
-    summary::add_column(&mut table, tasks.iter().map(|task| task.summary.as_ref()));
+    let statuses = tasks.iter().map(|task| plain(task.summary.status.label()));
+    table.append_column("SUMMARY", statuses.collect());
     table
 }

@@ -9,7 +9,6 @@ use quorate_api::bodies::{RunBody, RunText};
 use quorate_api::endpoints::{RETRY_TASK, RUN_TASK};
 use quorate_core::task::ObstacleKind;
 use quorate_core::task::report::RunResult;
-use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use super::super::address::Address;
@@ -47,18 +46,6 @@ impl Verb {
             Self::Retry => RETRY_TASK.with_path_param(name),
         })
     }
-
-    /// Describes a refused request. An older agent treats `retry` as part of the task's name, for which it has no `POST`.
-    fn explain(self, error: &ClientError) -> String {
-        match error {
-            ClientError::Api { status: StatusCode::METHOD_NOT_ALLOWED, .. } if self == Self::Retry => {
-                "nothing was requested, because the leader or this agent is older than 0.7.0: upgrade it. `task run` works there, \
-                 but overrides a guard, so first check that `task show` lists none"
-                    .to_owned()
-            }
-            error => error.to_string(),
-        }
-    }
 }
 
 /// Flags of `task run` and `task retry`.
@@ -88,9 +75,8 @@ pub(super) fn run(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
     let name = single_task_name(&args.names, verb.as_str())?;
     let client = Client::new(&args.address)?;
     let display_name = clean(name);
-    let to_failure = |error: ClientError| {
-        Failure::new(format!("unable to {} '{display_name}'\n{}", verb.as_str(), verb.explain(&error)))
-    };
+    let to_failure =
+        |error: ClientError| Failure::new(format!("unable to {} '{display_name}'\n{error}", verb.as_str()));
     let endpoint = verb.endpoint(name, &args.force);
     let print_override_note = |response: &Value| {
         override_note(response).map_or(Ok(()), |note| print_message(args.json, &format!("==> {note}\n")))
@@ -142,7 +128,7 @@ fn run_all(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
     let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
     batch.run_step(|name, _| {
         let requested_run = RequestedRun::send(&client, name, verb.endpoint(name, &args.force))
-            .map_err(|error| Failure::new(verb.explain(&error)))?;
+            .map_err(|error| Failure::new(error.to_string()))?;
         let details = override_note(&requested_run.response).map(|note| format!("    {note}\n")).unwrap_or_default();
         let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);

@@ -7,7 +7,7 @@ use quorate_api::bodies::WaitBody;
 use quorate_api::endpoints::WAIT;
 use quorate_base::clock;
 use quorate_core::definition::duration;
-use quorate_core::rollout::wait::{InstanceArgError, InstanceName, WaitError};
+use quorate_core::rollout::wait::InstanceName;
 use serde_json::json;
 
 use crate::cli::address::Address;
@@ -49,14 +49,6 @@ pub(in crate::cli) struct WaitArgs {
 /// Waits, and prints the outcome.
 pub(super) fn wait(args: &WaitArgs) -> Result<(), Failure> {
     let body = poll_until_done(args)?;
-    // A 0.4.0 leader reports any unknown name as removed.
-    if let Some(name) = args.removed.first().map(ToString::to_string)
-        && body.done
-        && body.seen == Some(false)
-        && let Some(syntax_error) = InstanceArgError::from_syntax(&name)
-    {
-        return Err(Failure::new(WaitError::NotAnInstance(name, syntax_error).to_string()));
-    }
     if args.json {
         print_stdout(&pretty(&json!(body)))?;
     } else if body.done {

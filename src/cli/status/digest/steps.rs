@@ -1,4 +1,4 @@
-//! The commands to run next, which close a terminal screen.
+//! The commands to run next, which close a screen.
 
 use quorate_api::bodies::SummaryStatus;
 use quorate_core::task::ObstacleKind;

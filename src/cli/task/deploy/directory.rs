@@ -229,7 +229,7 @@ impl DirectoryDeployment<'_> {
             }
             let mut request = self.request(task, false);
             request.batch.get_or_insert_default().record_only = true;
-            let Some(record_report) = self.workflow(task).record(&request) else { break };
+            let record_report = self.workflow(task).record(&request);
             if record_report.is_error() {
                 *report = record_report;
                 return self.workflow(task).print_outcome(report);

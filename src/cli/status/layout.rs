@@ -1,4 +1,4 @@
-//! Arranges `status` for a terminal: the verdict, what needs attention, the members, the tasks and the next steps.
+//! Arranges `status`: the verdict, what needs attention, the members, the tasks and the next steps.
 
 mod problems;
 #[cfg(test)]
@@ -7,7 +7,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{Cluster, ClusterTasksBody, ExecutorBody, Member, ProblemBody, SummaryStatus};
+use quorate_api::bodies::{AttentionKind, Cluster, ClusterTasksBody, ExecutorBody, Member, ProblemBody, SummaryStatus};
 use quorate_cluster::collections::Sort as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
@@ -24,7 +24,7 @@ use crate::cli::{pause, stale, time};
 const LISTED_MAX: usize = 8;
 /// The maximum number of shared rows, not counting approvals.
 const CAUSES_MAX: usize = 5;
-/// No paragraph about a problem starts after this many lines.
+/// No paragraph about a problem starts after this many lines, unless it is about a plan that may need approval.
 const PROBLEM_LINES_MAX: usize = 16;
 
 pub(super) fn render(
@@ -41,6 +41,9 @@ pub(super) fn render(
     }
     let mut rows: Vec<_> = tasks.iter().flat_map(|it| &it.tasks).map(|task| Digest::new(task, now)).collect();
     rows.stable_sort_by_key(|row| (!row.needs_attention(), row.status.clone()));
+    if view.is_verbose {
+        problems::list_held_resources(problems, &mut rows);
+    }
     write_problems(&mut screen, &problems::condense(problems, cluster, tasks, &mut rows, now), now);
     if cluster.leader.is_some() {
         let reason = cluster.details.as_ref().map_or("", |details| &details.leader_why);
@@ -87,7 +90,7 @@ fn write_verdict(screen: &mut StatusOutput, cluster: &Cluster, problems: &[Probl
     }
 }
 
-/// States the health that the agent derived. An older agent sends none, and then only its quorum is stated.
+/// States the health that the agent derived.
 fn verdict(cluster: &Cluster, problems: &[ProblemBody]) -> (Style, String) {
     let Cluster { cluster_name: name, quorum, health, details, .. } = cluster;
     let Some(leader) = &cluster.leader else {
@@ -95,25 +98,23 @@ fn verdict(cluster: &Cluster, problems: &[ProblemBody]) -> (Style, String) {
         let reason = problems::no_leader_reason(cluster, problems);
         return (Style::Bad, format!("{name} {state} (no leader): {reason}"));
     };
-    let (style, state) = match health.as_ref().map(|health| &health.status) {
-        Some(status) if *status == HealthStatus::Healthy => (Style::Good, "is healthy".to_owned()),
-        Some(status) => {
-            (if *status == HealthStatus::Degraded { Style::Warn } else { Style::Bad }, format!("is {status}"))
-        }
-        None => (Style::Plain, if quorum.held { "is running" } else { "has no quorum" }.to_owned()),
+    let style = match health.status.known() {
+        Some(HealthStatus::Healthy) => Style::Good,
+        Some(HealthStatus::Degraded) => Style::Warn,
+        _ => Style::Bad,
     };
+    let state = format!("is {}", health.status);
     if !is_clustered(cluster) {
         return (style, format!("{leader} {state}: a single agent, without failover"));
     }
-    let tolerance = health.as_ref().map(|it| it.failure_tolerance).or_else(|| details.as_ref()?.losses_survived);
-    let tolerance = tolerance.map_or_else(String::new, |count| match count {
-        0 => ", survives no failure".to_owned(),
-        1 => ", survives 1 failure".to_owned(),
-        _ => format!(", survives {count} failures"),
-    });
+    let tolerance = match health.failure_tolerance {
+        0 => "no failure".to_owned(),
+        1 => "1 failure".to_owned(),
+        count => format!("{count} failures"),
+    };
     let votes = match quorum.mode.known() {
         Some(LeadershipMode::Alive) => "a network partition may cause two leaders (leadership = \"alive\")".to_owned(),
-        _ => format!("{} of {} voters{tolerance}", quorum.alive, quorum.voters),
+        _ => format!("{} of {} voters, survives {tolerance}", quorum.alive, quorum.voters),
     };
     (style, format!("{name} {state}: {votes}"))
 }
@@ -123,11 +124,11 @@ fn write_problems(screen: &mut StatusOutput, problems: &[ProblemBody], now: Date
     for group in problems.chunk_by(|previous, next| previous.group == next.group) {
         if screen.view.is_brief()
             && screen.text.lines().count() >= PROBLEM_LINES_MAX
-            && !attention::is_approval(&group[0])
+            && group[0].kind != AttentionKind::NotApplied
         {
             omitted += group.len();
         } else {
-            attention::write_group(screen, group, &[], now);
+            attention::write_group(screen, group, now);
         }
     }
     if omitted > 0 {

@@ -7,6 +7,7 @@ use quorate_cluster::collections::Sort as _;
 use quorate_cluster::no_leader;
 
 use crate::cli::color::clean;
+use crate::cli::status::attention::resources_to_check;
 use crate::cli::status::digest::Digest;
 use crate::cli::time;
 
@@ -39,11 +40,22 @@ pub(super) fn condense(
             .text
             .extend([age.as_deref().unwrap_or_default(), ". Fix the source or the access to it; tasks then resume"]);
     }
-    let sources = tasks.iter().flat_map(|tasks| tasks.sources.iter().chain(&tasks.consul));
+    let sources = tasks.iter().flat_map(|tasks| &tasks.sources);
     for fault in sources.flat_map(|source| &source.faults) {
         state_once(fault, &mut paragraphs, rows);
     }
     paragraphs
+}
+
+/// Adds the resources of a hold to its task's row, if that row replaces the hold's paragraph.
+pub(super) fn list_held_resources(problems: &[ProblemBody], rows: &mut [Digest<'_>]) {
+    for problem in problems.iter().filter(|problem| problem.obstacle.is_some()) {
+        if let Some(text) = resources_to_check(problem)
+            && let Some(row) = rows.iter_mut().find(|row| row.task.name == problem.subject.name)
+        {
+            row.reasons.push(text);
+        }
+    }
 }
 
 /// Explains why there is no leader, without the clauses that only list members that have their own paragraph.

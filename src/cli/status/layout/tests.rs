@@ -1,4 +1,4 @@
-//! Tests of the terminal layout. `tests/cli/terminal.rs` covers real agents.
+//! Tests of what a terminal wraps and leaves out. `tests/cli/terminal.rs` covers real agents.
 
 use quorate_api::bodies::{ClusterTaskBody, ClusterVersionBody};
 use serde_json::json;
@@ -13,18 +13,19 @@ fn screen(tasks: Vec<ClusterTaskBody>, view: View) -> String {
 }
 
 #[test]
-fn an_older_agent_is_not_called_healthy_or_in_sync() {
+fn the_brief_view_has_the_expected_text() {
     let expected = "\
-Cluster  edge is running: 2 of 3 voters. Leader: cts-01, for 3m
+Cluster  edge is degraded: 2 of 3 voters, survives no failure
+Leader   cts-01, for 3m
 Down     no response from cts-03 at 10.0.0.3:8559. Start it, or check the
          network. If it is gone for good, run `quorate force-leave cts-03`
 Members  cts-01, cts-02 (this agent), cts-03 (down)
 
-TASK  STATUS      SINCE  DETAIL
-db    failing            cannot reach the firewall
-dns   running     12s
+TASK  STATUS    SINCE  DETAIL
+db    failing          cannot reach the firewall
+dns   running   12s
+web   in sync   3m     next run in 107s
 new   disabled
-web   successful         next run in 107s
 
 To see the output of db: quorate task logs db
 ";
@@ -32,10 +33,9 @@ To see the output of db: quorate task logs db
 }
 
 #[test]
-fn the_redacted_output_of_every_release_is_recognized() {
+fn redacted_output_is_recognized() {
     for (error, is_redacted) in [
         ("(run output requires the operate role)", true),
-        ("(the output of runs requires the role operate)", true),
         ("the device refused the change (it requires the operate role)", false),
     ] {
         let mut task = sample_tasks().tasks.into_iter().find(|task| task.name == "db").unwrap();
@@ -51,11 +51,10 @@ fn no_view_hides_an_approval_behind_other_problems() {
     let mut approval = guard("a plan is waiting", "quorate task approve fw");
     approval["name"] = json!("approval");
     let tasks: Vec<_> = (0..200).map(blocked).chain([behind("fw", &approval)]).collect();
-    for (view, lines_max) in [(View::terminal(80), 24), (View::PIPED, 33)] {
-        let text = screen(tasks.clone(), view);
-        assert!(text.contains("quorate task approve fw\n") && text.lines().count() <= lines_max, "{text}");
-    }
-    assert!(screen(tasks, View { is_verbose: true, ..View::terminal(80) }).contains("199 are gone"));
+    let text = screen(tasks.clone(), View::terminal(80));
+    assert!(text.contains("quorate task approve fw\n") && text.lines().count() <= 24, "{text}");
+    let text = screen(tasks, View::UNWRAPPED);
+    assert!(text.contains("quorate task approve fw\n") && text.contains("199 are gone"), "{text}");
 }
 
 #[test]
@@ -74,11 +73,11 @@ fn a_hold_and_its_command_are_never_cut() {
 fn a_consul_outage_is_explained_once() {
     let (cluster, now) = sample();
     let fault = json!({"error": "connection refused", "queries": ["service web"], "since": "2026-11-23T04:00:00Z"});
-    let consul = json!({"address": "localhost:8500", "watched": 1, "waiting": 0, "faults": [fault]});
+    let consul = json!({"kind": "consul", "address": "localhost:8500", "watched": 1, "waiting": 0, "faults": [fault]});
     let reason =
         json!({"name": "source-failing", "text": "no data: connection refused", "ends": "by-itself", "chosen": false});
     let tasks = (0..30).map(|it| behind(&format!("t{it}"), &reason)).collect();
-    let tasks = ClusterTasksBody { tasks, consul: serde_json::from_value(consul).unwrap(), ..sample_tasks() };
+    let tasks = ClusterTasksBody { tasks, sources: vec![serde_json::from_value(consul).unwrap()], ..sample_tasks() };
     let text = render(&cluster, &Ok(tasks), now, View::terminal(120));
     assert_eq!(["refused", "no data", "and 21 more"].map(|it| text.matches(it).count()), [1; 3], "{text}");
 }
