@@ -110,7 +110,7 @@ impl_from_response! {
     (RunId, ManualResult): ChangeResponse::Manual(run, result) => (run, result);
     CancellationReport: ChangeResponse::Cancelled(report) => report;
     (Option<u64>, Option<usize>):
-        ChangeResponse::RunRequested { ticket, guarded_removals } => (ticket, guarded_removals),
+        ChangeResponse::RunRequested { ticket, guarded_removals } => (Some(ticket), guarded_removals),
         ChangeResponse::Done => (None, None);
     (PlanView, Option<u64>): ChangeResponse::PlanDecided(plan, ticket) => (plan, ticket);
     Deployment: ChangeResponse::Deployment(report) => report;

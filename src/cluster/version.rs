@@ -23,90 +23,6 @@ pub const NEWEST: u8 = Versions::SUPPORTED.max;
 /// Something that agents below a version would misread, ignore or destroy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Tombstones are garbage-collected (R22). The store then has format 3.
-    TombstoneGc,
-    /// The Consul witness has a vote.
-    ConsulWitness,
-    /// Plans wait for an operator's approval, or are checked against a policy.
-    Approval,
-    /// No run starts automatically while the cluster is paused.
-    Pause,
-    /// A snapshot is restored, after which the epoch jumps.
-    Restore,
-    /// A task has targets, windows, outputs, `after` or `parallelism`.
-    Rollout,
-    /// Stored values are encrypted.
-    AtRest,
-    /// Members other than the leader execute runs.
-    Delegation,
-    /// Events are stored in blocks, and have more outcomes than success and failure.
-    HistoryBlocks,
-    /// The stored definition of a task has options for its runs.
-    RunOptions,
-    /// A member tells the leader which resources a run has changed.
-    ResourceChanges,
-    /// A task takes its services from an inventory.
-    Inventory,
-    /// A schedule has a time zone of its own.
-    TimeZone,
-    /// The cluster stores the module, providers and variables of each task.
-    Revisions,
-    /// States and plans are stored in compressed parts.
-    CompressedParts,
-    /// Ineligible voters are marked, and are the last choice for leader.
-    Eligibility,
-    /// A delegated run has the trigger `retry`.
-    RetryLater,
-    /// Learners get renewals and batches from other learners. This depends on the version of each member.
-    Relays,
-    /// The voters are notified of a scheduled command's success if its agent cannot store the result.
-    LateSuccess,
-    /// The cluster stores the whole definition of each task, with a history.
-    FullRevisions,
-    /// An event and a journal entry are one record each, which can gain fields.
-    ExtensibleRecords,
-    /// The cluster stores where the state of each task lives.
-    StateLocations,
-    /// A new leader marks the end of its recovery (R23).
-    RecoveryMarker,
-    /// A member inspects a task that the leader may not run.
-    DelegatedInspection,
-    /// A follower tells the leader that the caller of a forwarded request is gone.
-    AbandonedRequests,
-    /// A plan runs concurrently with its task's other runs, in a separate run slot.
-    SpeculativePlans,
-    /// Members probe each other, report to the leader and finish voter swaps. This depends on the version of each member.
-    Autopilot,
-    /// An agent reports the exits of runs that lost their leader. This depends on the version of the leader.
-    ExitReports,
-    /// The index of a state lists the resources that only an unsaved state has.
-    OrphanLists,
-    /// A task has more than one condition.
-    RepeatedConditions,
-    /// A task filters the instances of an inventory.
-    InventoryFilter,
-    /// An agent without data asks the members which of them have it. This depends on the version of each member.
-    DataSearch,
-    /// Members report what they cannot do, and the leader publishes the inputs of the cluster's health.
-    PublishedHealth,
-    /// A member tells the leader which listening processes a run left behind.
-    KilledListeners,
-    /// A command has a `drift` block, so it runs again when it is idle.
-    Repeats,
-    /// A member tells the leader which resources a successful apply left in the state.
-    AppliedResources,
-    /// The record of a task name says that its Terraform state is empty, and lists no imported states.
-    EmptyStates,
-    /// A task is held because a Terraform action cannot be repeated.
-    ActionHolds,
-    /// A command receives the added and removed instances.
-    InstanceChanges,
-    /// A query adds Consul's weights to its instances.
-    Weights,
-    /// A module applies a change without refreshing its resources.
-    SkippedRefresh,
-    /// A task runs with its missing instances while its guard trips.
-    KeptInstances,
     /// The successes of a task's upstream tasks do not trigger it.
     OrderOnly,
 }
@@ -115,42 +31,6 @@ impl Feature {
     /// Returns the first cluster version that supports this feature.
     pub const fn since(self) -> u8 {
         match self {
-            Self::TombstoneGc => 3,
-            Self::ConsulWitness => 4,
-            Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::CompressedParts
-            | Self::ResourceChanges
-            | Self::Pause
-            | Self::Restore
-            | Self::TimeZone
-            | Self::Revisions
-            | Self::Eligibility
-            | Self::RetryLater
-            | Self::Relays
-            | Self::LateSuccess => 6,
-            Self::DelegatedInspection
-            | Self::RecoveryMarker
-            | Self::StateLocations
-            | Self::ExtensibleRecords
-            | Self::FullRevisions
-            | Self::Inventory
-            | Self::Rollout => 7,
-            Self::AbandonedRequests
-            | Self::SpeculativePlans
-            | Self::Autopilot
-            | Self::ExitReports
-            | Self::OrphanLists
-            | Self::RepeatedConditions
-            | Self::InventoryFilter => 8,
-            Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
-            Self::Repeats
-            | Self::AppliedResources
-            | Self::EmptyStates
-            | Self::ActionHolds
-            | Self::InstanceChanges
-            | Self::Weights
-            | Self::SkippedRefresh => 10,
-            Self::KeptInstances => 11,
             Self::OrderOnly => 12,
         }
     }
@@ -158,49 +38,7 @@ impl Feature {
     /// Returns the feature's name for messages.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::TombstoneGc => "garbage collection of deleted keys",
-            Self::ConsulWitness => "`witness \"consul\"`",
-            Self::Approval => "plan review",
-            Self::Pause => "a pause",
-            Self::Rollout => "a task with targets, windows, outputs, `after` or `parallelism`",
-            Self::Restore => "restoring a snapshot",
-            Self::AtRest => "`at_rest`",
-            Self::Delegation => "`executors = \"members\"`",
-            Self::HistoryBlocks => "storing events in blocks",
-            Self::ResourceChanges => "the changed resources of delegated runs",
-            Self::KilledListeners => "the killed listeners of delegated runs",
-            Self::AppliedResources => "the applied resources of delegated runs",
-            Self::Repeats => "`drift` in a task with a `command`",
-            Self::InstanceChanges => "`changes = true`",
-            Self::Weights => "`weights = true`",
-            Self::SkippedRefresh => "`refresh = false`",
-            Self::KeptInstances => "`guard_mode = \"keep\"`",
             Self::OrderOnly => "`order_only = true`",
-            Self::RunOptions => "an API-created task with run options",
-            Self::CompressedParts => "a larger state or plan",
-            Self::Inventory => "`inventory` in a task",
-            Self::TimeZone => "`timezone` in a schedule",
-            Self::Revisions => "storing the revisions of tasks",
-            Self::Eligibility => "leadership transfer to an eligible agent",
-            Self::LateSuccess => "recording the success of a run whose agent is lost",
-            Self::ExtensibleRecords => "storing events and runs as extensible records",
-            Self::StateLocations => "storing Terraform state locations",
-            Self::ActionHolds => "a hold for a Terraform action",
-            Self::EmptyStates => "recording that a Terraform state is empty",
-            Self::FullRevisions => "deploying or rolling back a task",
-            Self::RecoveryMarker => "marking the end of a recovery",
-            Self::AbandonedRequests => "canceling a forwarded inspection",
-            Self::SpeculativePlans => "a speculative plan",
-            Self::DelegatedInspection => "an inspection on another member",
-            Self::Autopilot => "autopilot",
-            Self::DataSearch => "finding the members that have the data",
-            Self::ExitReports => "exit reports",
-            Self::OrphanLists => "listing orphaned resources",
-            Self::RepeatedConditions => "a task with more than one `condition`",
-            Self::InventoryFilter => "`filter` with an inventory",
-            Self::PublishedHealth => "publishing the cluster's health",
-            Self::Relays => "relays between learners",
-            Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }
     }
 }
@@ -235,14 +73,9 @@ impl ClusterVersion {
         Self { number, older_agents }
     }
 
-    /// Whether the feature may be used now.
-    pub fn allows(&self, feature: Feature) -> bool {
-        self.number >= feature.since()
-    }
-
     /// Checks that the feature may be used now. The error lists the agents to upgrade.
     pub fn require(&self, feature: Feature) -> Result<(), VersionTooOld> {
-        if self.allows(feature) {
+        if self.number >= feature.since() {
             return Ok(());
         }
         Err(VersionTooOld {
@@ -254,7 +87,7 @@ impl ClusterVersion {
 
     /// Whether the leader may give runs to this member.
     pub fn may_execute(&self, member: &MemberId) -> bool {
-        self.allows(Feature::Delegation) && self.outdated_agents().all(|old| old != member)
+        self.outdated_agents().all(|old| old != member)
     }
 
     /// The agents that keep the version from rising.

@@ -59,12 +59,12 @@ fn two_slashes_in_the_path_of_a_module_get_a_warning_with_the_form_that_works() 
 
 #[test]
 fn a_task_that_needs_more_than_the_pinned_cluster_version_gets_a_warning() {
-    let repeating =
-        task("command = [\"a\"]\n drift { every = \"1m\" action = \"correct\" }\n condition \"members\" {}");
-    for (pin, waits) in [("version = 9", true), ("version = 10", false), ("", false)] {
+    let ordered = r#"task { name = "fw" command = ["a"] condition "services" { names = ["web"] } }
+        task { name = "lb" command = ["a"] after = ["fw"] order_only = true condition "services" { names = ["web"] } }"#;
+    for (pin, waits) in [("version = 11", true), ("version = 12", false), ("", false)] {
         let cluster = format!("high_availability {{ cluster {{ {pin} gossip {{ bind = \"127.0.0.1\" }} }} }}");
-        let warnings = format!("{:?}", good(&format!("{cluster}\n{repeating}")).metadata.warnings);
-        assert_eq!(warnings.contains("waits for cluster version 10"), waits, "{warnings}");
+        let warnings = format!("{:?}", good(&format!("{cluster}\n{ordered}")).metadata.warnings);
+        assert_eq!(warnings.contains("waits for cluster version 12"), waits, "{warnings}");
     }
 }
 

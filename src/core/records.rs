@@ -1,5 +1,5 @@
-//! The catalog of everything that the cluster stores. Each kind of register has a name, a type, an encoding, the
-//! cluster version that introduced it, and an encryption flag. docs/storage.md lists the current ones.
+//! The catalog of everything that the cluster stores. Each kind of register has a name, a type, an encoding and
+//! an encryption flag. docs/storage.md lists the current ones.
 //!
 //! To add a record, define a constant here, list it in `CURRENT` or [`ALL`], and make it [`extensible`]. If a suitable
 //! extensible record exists, add a field to it instead. Stored names and encodings never change.
@@ -55,141 +55,135 @@ use crate::task::{AcceptedLoss, SeenNamesByQuery, TaskName};
 use crate::workspace::Workspace;
 
 /// A task's identity, current revision, runtime changes, and the configuration files that agents have for it.
-pub const TASK: Record<TaskRecord> = Record::json("task/", 1);
+pub const TASK: Record<TaskRecord> = Record::json("task/");
 /// A task's latest run, which also fences the task. Unencrypted, so it must not contain user data. Written by
 /// `journal`.
 pub const RUN: Record<JournalEntry> =
-    Record::with_legacy_decoder("run/", 1, |it| json::decode(it).or_else(|| legacy::journal::decode(it)))
+    Record::with_legacy_decoder("run/", |it| json::decode(it).or_else(|| legacy::journal::decode(it)))
         .unencrypted()
         .owned_by(Owner::Run);
 /// The encrypted inputs of a task's latest run.
 pub const RUN_INPUTS: Record<RunInputs> =
-    Record::with_legacy_decoder("inputs/", 5, |it| json::decode(it).or_else(|| legacy::journal::decode_inputs(it)))
+    Record::with_legacy_decoder("inputs/", |it| json::decode(it).or_else(|| legacy::journal::decode_inputs(it)))
         .owned_by(Owner::Run);
 /// A task's history, with its latest events. Read and written by [`history`].
-pub const HISTORY: Register = Register { owner: Owner::Task, ..Register::new("history/", 1, Encoding::Json) };
+pub const HISTORY: Register = Register { owner: Owner::Task, ..Register::new("history/", Encoding::Json) };
 /// A task's older run events.
-pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/", 7).owned_by(Owner::Task);
+pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/").owned_by(Owner::Task);
 /// Hashed names of the last applied instances.
-const APPLIED_INSTANCES: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
+const APPLIED_INSTANCES: Record<Vec<u64>> = Record::binary("applied/").owned_by(Owner::Task);
 /// Names and hashes of the latest run's inputs.
-const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
+const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/").owned_by(Owner::Task);
 /// The desired state of a task's last successful run, and when the task went out of sync.
-pub(crate) const SYNC: Record<SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
-/// The latest manually run Terraform commands. Ignored by older agents.
-pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::with_legacy_decoder("terraform-runs/", 6, |it| {
+pub(crate) const SYNC: Record<SyncRecord> = Record::json("sync/").owned_by(Owner::Task);
+/// The latest manually run Terraform commands.
+pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::with_legacy_decoder("terraform-runs/", |it| {
     json::decode(it).or_else(|| legacy::history::decode_terraform_runs(it))
 })
 .owned_by(Owner::Task);
-/// The tasks that a new task may have been renamed from. Ignored by older agents.
-pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
+/// The tasks that a new task may have been renamed from.
+pub const RENAME: Record<Rename> = Record::json("renamed/").owned_by(Owner::Task);
 /// A requested run that has not finished.
 pub const RUN_REQUEST: Record<RunRequest> =
-    Record::new("asked/", 1, Encoding::Custom, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
+    Record::new("asked/", Encoding::Custom, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
         .owned_by(Owner::Task);
-/// The ID of the last run request for a guarded task, and the instance loss that it accepts. Older agents ignore it, so
-/// it is written at every cluster version.
-pub const ACCEPTED_LOSS: Record<(u64, AcceptedLoss)> = Record::json("accepted/", 6).owned_by(Owner::Task);
+/// The ID of the last run request for a guarded task, and the instance loss that it accepts.
+pub const ACCEPTED_LOSS: Record<(u64, AcceptedLoss)> = Record::json("accepted/").owned_by(Owner::Task);
 /// The last canceled run.
-pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
+pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/").owned_by(Owner::Task);
 /// A plan that needs approval.
-pub const PLAN: Record<plans::PlanRecord> = Record::binary("plan/", 5).owned_by(Owner::Task);
+pub const PLAN: Record<plans::PlanRecord> = Record::binary("plan/").owned_by(Owner::Task);
 /// The approval or rejection of a pending plan.
-pub const APPROVAL: Record<plans::ApprovalDecision> = Record::json("approval/", 5).owned_by(Owner::Task);
-/// What a pending plan was generated from, as known to the leader. Older agents ignore it, so it is written at every
-/// cluster version.
-pub const PLAN_BASIS: Record<plans::PlanBasis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
+pub const APPROVAL: Record<plans::ApprovalDecision> = Record::json("approval/").owned_by(Owner::Task);
+/// What a pending plan was generated from, as known to the leader.
+pub const PLAN_BASIS: Record<plans::PlanBasis> = Record::json("plan-basis/").owned_by(Owner::Task);
 /// A task revision, keyed by task name, task identity and revision number.
-pub const TASK_REVISION: Record<registry::TaskRevision> = Record::json("task-revision/", 7);
+pub const TASK_REVISION: Record<registry::TaskRevision> = Record::json("task-revision/");
 /// The agents that have reported their configuration files.
-pub const REPORTERS: Record<registry::Reporters> = Record::json("file-reports", 7);
+pub const REPORTERS: Record<registry::Reporters> = Record::json("file-reports");
 /// One layer of a module's files. Not loaded when an agent becomes the leader.
-pub const REVISION_CONTENT: Record<RevisionContent> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
+pub const REVISION_CONTENT: Record<RevisionContent> = Record::binary("revision-content/").owned_by(Owner::Task);
 /// The revision and inputs of a module's last successful apply. Not loaded when an agent becomes the leader.
-pub const LAST_APPLY: Record<LastApply> = Record::compressed_json("last-apply/", 7).owned_by(Owner::Task);
-/// A task's holds and warnings. Ignored by older agents. State-related holds outlive the task, as the Terraform state
+pub const LAST_APPLY: Record<LastApply> = Record::compressed_json("last-apply/").owned_by(Owner::Task);
+/// A task's holds and warnings. State-related holds outlive the task, as the Terraform state
 /// does.
-pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
-/// Hashed names of the instances that a removed module last applied. Ignored by older agents.
-const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
+pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/");
+/// Hashed names of the instances that a removed module last applied.
+const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/");
 /// The location of the Terraform state for a task name. Outlives the task.
-pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
-/// When an operator accepted that Consul denies the search for Terraform states, in Unix seconds. Older agents ignore it,
-/// so it is written at every cluster version.
-pub const DENIED_SEARCH_DISMISSED: Record<i64> = Record::json("denied-search-dismissed", 7);
-/// Information about a restore for subsequent leaders. Older agents ignore it, so it is written at every cluster
-/// version.
-pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
+pub const WORKSPACE: Record<Workspace> = Record::json("workspace/");
+/// When an operator accepted that Consul denies the search for Terraform states, in Unix seconds.
+pub const DENIED_SEARCH_DISMISSED: Record<i64> = Record::json("denied-search-dismissed");
+/// Information about a restore for subsequent leaders.
+pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point");
 /// The instances and outputs of a chained task's last apply and of its later attempts.
-const PROGRESS: Record<DependencyProgress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
+const PROGRESS: Record<DependencyProgress> = Record::compressed_json("progress/").owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
-    5,
     Encoding::Custom,
     |caller| Some(String::as_bytes(caller).to_vec()),
     |bytes| Some(String::from_utf8_lossy(bytes).into_owned()),
 );
 /// The last request for a leader to step down.
-pub const STEPPED_DOWN: Record<StepDownRecord> = Record::json("stepped-down", 5);
+pub const STEPPED_DOWN: Record<StepDownRecord> = Record::json("stepped-down");
 /// The cluster-wide pause, if one is active.
-pub const PAUSE: Record<Pause> = Record::json("pause", 6);
+pub const PAUSE: Record<Pause> = Record::json("pause");
 /// When the cluster was last resumed, in Unix seconds.
-pub const RESUMED: Record<i64> = Record::json("resumed", 6);
-/// The Consul names that a task's latest run saw. Older agents ignore it, so it is written at every cluster version.
-pub const SEEN_NAMES: Record<SeenNamesByQuery> = Record::json("seen/", 6).owned_by(Owner::Task);
+pub const RESUMED: Record<i64> = Record::json("resumed");
+/// The Consul names that a task's latest run saw.
+pub const SEEN_NAMES: Record<SeenNamesByQuery> = Record::json("seen/").owned_by(Owner::Task);
 /// When a voter became ineligible, in Unix seconds.
-pub const INELIGIBLE: Record<i64> = Record::json(INELIGIBLE_PREFIX, 6);
+pub const INELIGIBLE: Record<i64> = Record::json(INELIGIBLE_PREFIX);
 /// How often and why a voter transferred leadership because it was ineligible.
-pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/", 8);
+pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/");
 /// The members' health reports. Unencrypted, because an agent without the key needs them too.
-pub const HEALTH: Record<HealthRecord> = Record::compressed_json("health", 9).unencrypted();
+pub const HEALTH: Record<HealthRecord> = Record::compressed_json("health").unencrypted();
 
 // The following registers are encoded by the modules that own them.
 
 /// The index of a task's Terraform state: `state::StateIndex`.
-pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
+pub const STATE: Register = Register::new("state/", Encoding::Binary);
 /// One version of a Terraform state.
-pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Custom);
+pub const STATE_CONTENT: Register = Register::new("state-content/", Encoding::Custom);
 /// One compressed part of a large state or plan.
-pub const PART: Register = Register::new(PART_PREFIX, 6, Encoding::Custom);
+pub const PART: Register = Register::new(PART_PREFIX, Encoding::Custom);
 /// Parts that no state or plan references yet.
-pub const STAGED: Record<PartSet> = Record::binary("staged/", 6);
+pub const STAGED: Record<PartSet> = Record::binary("staged/");
 /// The index of a task's logs.
-pub const LOG_INDEX: Register = Register::new("logs/", 5, Encoding::Binary);
+pub const LOG_INDEX: Register = Register::new("logs/", Encoding::Binary);
 /// The log of one run.
-pub const LOG: Register = Register::new("log/", 5, Encoding::Binary);
+pub const LOG: Register = Register::new("log/", Encoding::Binary);
 /// A previous leader.
-pub const PAST_LEADER: Register = Register::new("epochs/", 5, Encoding::Json);
+pub const PAST_LEADER: Register = Register::new("epochs/", Encoding::Json);
 /// The last event that a `notify` block has delivered.
-pub const NOTIFIED: Register = Register::new("notified/", 5, Encoding::Json);
+pub const NOTIFIED: Register = Register::new("notified/", Encoding::Json);
 /// A hashed token. Unencrypted, so that an agent without the key can still authorize troubleshooting requests.
-pub const TOKEN: Register = Register::new("token/", 5, Encoding::Json).unencrypted();
-/// The access control bootstrap and its resets, the cluster version, and voter changes. Older agents expect these
-/// unencrypted.
-pub const ACCESS: Register = Register::new("access/", 5, Encoding::Json).unencrypted();
+pub const TOKEN: Register = Register::new("token/", Encoding::Json).unencrypted();
+/// The access control bootstrap and its resets, the cluster version, and voter changes.
+pub const ACCESS: Register = Register::new("access/", Encoding::Json).unencrypted();
 /// The cluster keyring, which decrypts the other registers.
-pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encoding::Custom).unencrypted();
+pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, Encoding::Custom).unencrypted();
 /// The voter set.
-pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
+pub const VOTERS: Register = Register::new(VOTERS_KEY, Encoding::Binary).unencrypted();
 /// When the Consul witness took effect.
-pub const CONSUL_WITNESS: Register = Register::new(CONSUL_WITNESS_KEY, 4, Encoding::Binary).unencrypted();
+pub const CONSUL_WITNESS: Register = Register::new(CONSUL_WITNESS_KEY, Encoding::Binary).unencrypted();
 /// The epoch of the last complete recovery.
-pub const RECOVERED: Register = Register::new(RECOVERED_KEY, 7, Encoding::Binary).unencrypted();
+pub const RECOVERED: Register = Register::new(RECOVERED_KEY, Encoding::Binary).unencrypted();
 /// A restore that is committed but not yet complete.
-pub const RESTORE: Register = Register::new(restore::PENDING_KEY, 6, Encoding::Binary).unencrypted();
+pub const RESTORE: Register = Register::new(restore::PENDING_KEY, Encoding::Binary).unencrypted();
 /// The last complete restore.
-pub const RESTORED: Register = Register::new(restore::DONE_KEY, 6, Encoding::Binary).unencrypted();
+pub const RESTORED: Register = Register::new(restore::DONE_KEY, Encoding::Binary).unencrypted();
 /// A staged register from a snapshot that is being restored. The value is encrypted for its final register key.
-pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, 6, Encoding::Custom).unencrypted();
+pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, Encoding::Custom).unencrypted();
 /// Marks a data directory whose cluster was replaced.
-pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, 6, Encoding::Custom).unencrypted();
+pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, Encoding::Custom).unencrypted();
 
 /// The registers that the coordinator writes, and loads when its agent becomes the leader.
 pub const COORDINATOR_REGISTERS: &[Register] =
     &concat_registers::<{ CURRENT.len() + legacy::ALL.len() }>(CURRENT, legacy::ALL);
 
-/// The coordinator registers that the latest cluster version writes.
+/// The coordinator registers that are still written.
 const CURRENT: &[Register] = &[
     TASK.register,
     RUN.register,
@@ -274,8 +268,6 @@ pub fn holds_entry(task: &str, holds: &[Hold]) -> Entry {
 pub struct Register {
     /// The key, or a key prefix if it ends with a slash.
     pub name: &'static str,
-    /// The cluster version that introduced the register.
-    pub version: u8,
     /// How values are encoded.
     pub encoding: Encoding,
     /// Whether `at_rest` encryption applies.
@@ -307,8 +299,8 @@ pub enum Owner {
 }
 
 impl Register {
-    const fn new(name: &'static str, version: u8, encoding: Encoding) -> Self {
-        Self { name, version, encoding, is_encrypted: true, owner: Owner::Cluster }
+    const fn new(name: &'static str, encoding: Encoding) -> Self {
+        Self { name, encoding, is_encrypted: true, owner: Owner::Cluster }
     }
 
     const fn unencrypted(self) -> Self {
@@ -343,36 +335,35 @@ pub struct Record<T> {
 }
 
 impl<T: Wire> Record<T> {
-    const fn binary(name: &'static str, version: u8) -> Self {
-        Self::new(name, version, Encoding::Binary, |it| codec::encode(it).ok(), |it| codec::decode_frame(it).ok())
+    const fn binary(name: &'static str) -> Self {
+        Self::new(name, Encoding::Binary, |it| codec::encode(it).ok(), |it| codec::decode_frame(it).ok())
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Record<T> {
-    const fn json(name: &'static str, version: u8) -> Self {
-        Self::new(name, version, Encoding::Json, |it| serde_json::to_vec(it).ok(), |it| serde_json::from_slice(it).ok())
+    const fn json(name: &'static str) -> Self {
+        Self::new(name, Encoding::Json, |it| serde_json::to_vec(it).ok(), |it| serde_json::from_slice(it).ok())
     }
 
     /// Declares a JSON record that is compressed when large.
-    const fn compressed_json(name: &'static str, version: u8) -> Self {
-        Self::with_legacy_decoder(name, version, json::decode)
+    const fn compressed_json(name: &'static str) -> Self {
+        Self::with_legacy_decoder(name, json::decode)
     }
 
     /// Declares a compressed JSON record that also has a legacy encoding. `decode` must read both.
-    const fn with_legacy_decoder(name: &'static str, version: u8, decode: fn(&[u8]) -> Option<T>) -> Self {
-        Self::new(name, version, Encoding::Json, |it| Some(json::encode(it)), decode)
+    const fn with_legacy_decoder(name: &'static str, decode: fn(&[u8]) -> Option<T>) -> Self {
+        Self::new(name, Encoding::Json, |it| Some(json::encode(it)), decode)
     }
 }
 
 impl<T> Record<T> {
     const fn new(
         name: &'static str,
-        version: u8,
         encoding: Encoding,
         encode: fn(&T) -> Option<Vec<u8>>,
         decode: fn(&[u8]) -> Option<T>,
     ) -> Self {
-        Self { register: Register::new(name, version, encoding), encode, decode }
+        Self { register: Register::new(name, encoding), encode, decode }
     }
 
     const fn unencrypted(self) -> Self {

@@ -43,7 +43,6 @@ pub use self::adoption::{
 pub use self::comparison::{DefinitionDiff, FilesComparison};
 use self::index::RegistryIndex;
 pub use self::local_config::LocalConfig;
-pub(crate) use self::local_settings::set_source;
 pub use self::local_settings::{
     LocalSettings, Providers, Secrets, localize_module, module_directory, pin_to_snapshot, plain_variables,
 };
@@ -84,15 +83,14 @@ pub struct LeaderInfo {
     /// Whether the cluster stores modules. If not, each agent runs its own files, so the leader's files always take
     /// effect.
     pub stores_modules: bool,
-    /// The cluster version whose agents must be able to read each revision. `None` if the cluster does not store the
-    /// definitions from configuration files.
-    pub reader_version: Option<u8>,
+    /// The cluster version whose agents must be able to read each revision.
+    pub reader_version: u8,
 }
 
 impl LeaderInfo {
     /// Whether a revision may have this definition. One unreadable revision makes its whole task unreadable.
     pub fn may_store(&self, spec: &TaskSpec) -> bool {
-        self.reader_version.is_none_or(|version| definition_features(spec).all(|feature| feature.since() <= version))
+        !self.stores_modules || definition_features(spec).all(|feature| feature.since() <= self.reader_version)
     }
 }
 

@@ -54,8 +54,7 @@ pub use crate::parts;
 pub const RETAINED_VERSIONS: u64 = 10;
 /// Maximum size of a state or plan file, in bytes.
 pub const CONTENT_MAX: usize = parts::VALUE_MAX;
-/// Maximum size of a state or plan file in a single message or register. This is the overall limit until the cluster
-/// version allows [`parts`].
+/// Maximum size of a state or plan file in a single message or register.
 pub const UNSPLIT_MAX: usize = 16 << 20;
 /// Maximum lock info size, in bytes. Terraform sends about 300.
 pub const LOCK_INFO_MAX: usize = 16 << 10;

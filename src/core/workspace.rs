@@ -144,7 +144,7 @@ pub struct Workspace {
     /// A version previously seen in the backend. The current state is this version or a successor.
     #[serde(default, skip_serializing_if = "is_default")]
     version: Option<StateVersion>,
-    /// What is known about `version`. Older agents leave it unchanged when they record another one.
+    /// What is known about `version`. Earlier releases left it unchanged when they recorded another one.
     #[serde(default, skip_serializing_if = "is_default")]
     details: Option<VersionDetails>,
     /// The version number that the last successful apply left, if the cluster stores the state.
@@ -156,7 +156,7 @@ pub struct Workspace {
     /// Whether another place may have an old copy of the state. `None` if no search has established that.
     #[serde(default, skip_serializing_if = "is_default")]
     has_old_copies: Option<bool>,
-    /// The states that were imported. Agents below cluster version 10 need them to import none twice.
+    /// The states that were imported. See [`Self::retire_imported`].
     #[serde(default, skip_serializing_if = "is_default")]
     imported: Vec<StateVersion>,
     /// What the first run's search could not rule out.
@@ -207,7 +207,7 @@ impl Workspace {
         (self.url.is_some() || self.has_old_copies.is_some()) && self.url != access.url
     }
 
-    /// Whether an operator left the name without a state. Older agents clear only the location, and never the flag.
+    /// Whether an operator left the name without a state. Earlier releases cleared only the location, and never the flag.
     fn is_empty(&self) -> bool {
         if self.location.is_none() {
             self.is_empty || !self.imported.is_empty()

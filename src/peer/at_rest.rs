@@ -6,22 +6,16 @@
 //!
 //! A key can be removed once no stored value or in-flight write needs it: see [`AtRest::is_in_flight`].
 //!
-//! Nothing is encrypted until the cluster version allows it, because a version 1 agent treats an encrypted value as
-//! missing.
-//!
 //! `records` defines which registers are encrypted, `quorate_proto::at_rest` defines the envelope, and
 //! `replica::reseal` re-encrypts old values with a new key.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use quorate_cluster::{Feature, View};
 use quorate_core::keyring::ClusterKeyring;
 use quorate_core::records::is_encrypted;
-use quorate_proto::Epoch;
 use quorate_proto::at_rest::{KEY_PREFIX_LEN, KeyId, Keys, OpenError, derive_storage_key};
 use quorate_proto::message::Entry;
-use tokio::sync::watch;
 use tracing::warn;
 
 use super::gossip_keys::GossipKeys;
@@ -108,7 +102,6 @@ struct Shared {
     source: Source,
     gossip_keys: GossipKeys,
     current: Mutex<CurrentKeys>,
-    views: OnceLock<watch::Receiver<Arc<View>>>,
     /// Held by the task that re-encrypts old values with the latest key.
     reencryption_lock: tokio::sync::Mutex<()>,
 }
@@ -128,8 +121,8 @@ impl AtRest {
     pub fn new(source: Source, gossip_keys: GossipKeys, stored_keyring: Option<&[u8]>) -> Self {
         let current =
             Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, previous: Vec::new() });
-        let (views, reencryption_lock) = (OnceLock::new(), tokio::sync::Mutex::default());
-        let at_rest = Self { shared: Arc::new(Shared { source, gossip_keys, current, views, reencryption_lock }) };
+        let reencryption_lock = tokio::sync::Mutex::default();
+        let at_rest = Self { shared: Arc::new(Shared { source, gossip_keys, current, reencryption_lock }) };
         at_rest.update_keyring(stored_keyring.and_then(|value| ClusterKeyring::decode(value).ok()), true);
         at_rest
     }
@@ -137,26 +130,6 @@ impl AtRest {
     /// Creates an instance with encryption disabled.
     pub fn off() -> Self {
         Self::new(Source::Off, GossipKeys::new(None, None), None)
-    }
-
-    /// Restricts encryption to when the cluster version in `views` allows it.
-    pub fn track_cluster_version(&self, views: watch::Receiver<Arc<View>>) {
-        self.shared.views.get_or_init(|| views);
-    }
-
-    /// Whether values should be encrypted, but the cluster version does not allow it yet.
-    fn is_blocked_by_version(&self) -> bool {
-        self.shared.source.encrypts()
-            && self.shared.views.get().is_some_and(|views| !version_allows_encryption(&views.borrow()))
-    }
-
-    /// Waits until the cluster version allows encryption, or the leadership term of `epoch` has finished.
-    pub(crate) async fn wait_for_version(&self, epoch: Epoch) {
-        let Some(mut views) = self.shared.views.get().filter(|_| self.is_blocked_by_version()).cloned() else {
-            return;
-        };
-        let has_term_ended = |view: &View| view.epoch > epoch && view.leader.as_ref() != Some(&view.observer);
-        drop(views.wait_for(|view| version_allows_encryption(view) || has_term_ended(view)).await);
     }
 
     /// Whether values are neither encrypted nor decrypted.
@@ -197,8 +170,7 @@ impl AtRest {
     /// Encrypts the values that require it. Hold [`EncryptedEntries::in_flight`] until the write finishes.
     pub fn encrypt(&self, mut entries: Vec<Entry>) -> EncryptedEntries {
         let keys = self.keys();
-        let is_allowed = !self.is_blocked_by_version();
-        for Entry { key, value } in entries.iter_mut().filter(|entry| is_allowed && is_encrypted(&entry.key)) {
+        for Entry { key, value } in entries.iter_mut().filter(|entry| is_encrypted(&entry.key)) {
             *value = value.take().map(|value| keys.encrypt(key, value));
         }
         EncryptedEntries { entries, in_flight: InFlight { _keys: keys } }
@@ -227,7 +199,7 @@ impl AtRest {
 
     /// Whether a value with this header must be re-encrypted.
     pub fn is_stale(&self, key: &str, header: &[u8]) -> bool {
-        is_encrypted(key) && !self.is_off() && !self.is_blocked_by_version() && !self.keys().is_current(header)
+        is_encrypted(key) && !self.is_off() && !self.keys().is_current(header)
     }
 
     /// Whether this key encrypts new values, or is used by in-flight writes.
@@ -250,12 +222,6 @@ impl AtRest {
     fn current(&self) -> std::sync::MutexGuard<'_, CurrentKeys> {
         self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Whether the cluster version allows encryption at rest. Checks the stored version rather than the effective one, so
-/// that encrypted data never reverts to plaintext automatically.
-fn version_allows_encryption(view: &View) -> bool {
-    view.version.number >= Feature::AtRest.since()
 }
 
 /// The number of bytes that [`AtRest::check`] and [`AtRest::is_stale`] need.
@@ -313,19 +279,6 @@ mod tests {
         assert_ne!(stored, VALUE);
         assert_eq!(at_rest.decrypt("task/a", stored), Ok(VALUE.to_vec()));
         assert_eq!(at_rest.encrypt(vec![Entry::new("task/a", None)]).entries, [Entry::new("task/a", None)]);
-    }
-
-    #[test]
-    fn values_are_not_encrypted_or_rewritten_until_the_cluster_version_allows_it() {
-        let at_rest = of_cluster(&[1], None);
-        let previous_keys = sealed(&at_rest, "task/a");
-        let (view, views) = watch::channel(Arc::new(quorate_cluster::samples::view(1, &[])));
-        at_rest.track_cluster_version(views);
-        view.send_modify(|view| Arc::make_mut(view).version.number = 1);
-        assert_eq!(sealed(&at_rest, "task/a"), VALUE);
-        assert!(!at_rest.is_stale("task/a", VALUE) && !at_rest.is_stale("task/a", &previous_keys));
-        view.send_modify(|view| Arc::make_mut(view).version.number = 5);
-        assert!(at_rest.is_stale("task/a", VALUE) && sealed(&at_rest, "task/a") == previous_keys);
     }
 
     #[test]

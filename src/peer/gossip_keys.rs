@@ -11,8 +11,7 @@ use quorate_proto::seal::{Key, Ring};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-/// The file in the data directory that stores [`FirstSeen`]. Separate from the database, so that older versions can
-/// still open the database.
+/// The file in the data directory that stores [`FirstSeen`].
 const FIRST_SEEN_FILE: &str = "key-fingerprints.json";
 
 /// This agent's gossip keyring. Cheap to clone.

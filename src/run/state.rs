@@ -19,8 +19,6 @@ use futures_util::future::BoxFuture;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::version::VersionTooOld;
-use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
 use quorate_core::hold::HoldChange;
 use quorate_core::records::{RUN, Values, applied};
@@ -29,7 +27,7 @@ use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
     ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
     StateAuthError, StateCall, StateCredentials, StateDecision, StateIndex, StateRequest, StateResponse,
-    StateService as _, StateSummary, Token, UNSPLIT_MAX, content_key, decide, index_key, required_content_key, summary,
+    StateService as _, StateSummary, Token, content_key, decide, index_key, required_content_key, summary,
 };
 use quorate_core::task::{RunId, TaskName};
 use quorate_peer::at_rest::UnreadableValue;
@@ -38,8 +36,9 @@ use quorate_peer::replica::Replica;
 use quorate_proto::codec::CodecError;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::Mutex as AsyncMutex;
 
+pub use self::parts::call as call_in_parts;
 use self::parts::{PartStore, Staging};
 
 /// Number of lock stripes. Tasks map to a stripe by name hash, so requests for arbitrary names use no extra memory.
@@ -73,14 +72,6 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn propose(&self, epoch: Epoch, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), ProposeError>>;
     /// Returns this agent's leadership term, if its lease is live and it has recovered the replicated data.
     fn leadership(&self) -> Option<Leadership>;
-    /// Checks that the cluster version supports multipart values.
-    fn require_multipart(&self) -> Result<(), VersionTooOld> {
-        Err(VersionTooOld {
-            feature: Feature::CompressedParts,
-            version: quorate_cluster::version::OLDEST,
-            agents: Vec::new(),
-        })
-    }
     /// Changes a task's holds on a majority. Without a coordinator, there are no holds.
     fn change_holds(&self, _task: &str, _changes: Vec<HoldChange>) -> BoxFuture<'_, HoldChangeResult> {
         Box::pin(async { Ok(None) })
@@ -101,8 +92,6 @@ pub struct LocalRegisters<F> {
     pub on_hold_change: ChangeHolds,
     /// See [`Registers::announce_replacement`].
     pub on_state_replaced: ReplaceState,
-    /// The cluster view, which provides the cluster version.
-    pub views: watch::Receiver<Arc<View>>,
 }
 
 impl<F> std::fmt::Debug for LocalRegisters<F> {
@@ -134,10 +123,6 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
 
     fn leadership(&self) -> Option<Leadership> {
         (self.leadership)()
-    }
-
-    fn require_multipart(&self) -> Result<(), VersionTooOld> {
-        self.views.borrow().version.require(Feature::CompressedParts)
     }
 
     fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> BoxFuture<'_, HoldChangeResult> {
@@ -257,9 +242,8 @@ impl<R: Registers> StateHandler<R> {
         let index = writes.iter().find(|entry| entry.key == index_key(&task));
         let new_index =
             index.map_or_else(|| Ok(old_index.clone()), |entry| decode_index(&task, entry.value.as_deref()))?;
-        let limit = if self.registers.require_multipart().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
         let holds =
-            cause.changes_for(&response, &task, (&old_index, &new_index), limit as u64, leadership.restore_epoch);
+            cause.changes_for(&response, &task, (&old_index, &new_index), CONTENT_MAX as u64, leadership.restore_epoch);
         // Do this before the write, so that a leader failure in between only costs an extra plan.
         if let Some(replacement) = cause.replacement(&old_index, &new_index) {
             self.registers.announce_replacement(&task, replacement).await.map_err(change_error_response)?;
@@ -501,7 +485,6 @@ mod tests {
                 leader: agent("a9"),
                 epoch: Epoch(9),
                 cluster: ClusterId([7; 16]),
-                supports_orphans: true,
                 restore_epoch: Epoch(0),
             })
         }

@@ -157,7 +157,7 @@ fn an_open_api_is_reported_at_the_start_and_in_the_status() {
     site.bootstrap();
     site[0].wait_log("INSECURE: any client that can reach the API can run and change everything");
     let status = stdout(&site.quorate(0, None, &["status"]));
-    assert!(status.starts_with("ALARM") && status.contains("insecure = true"), "{status}");
+    assert!(status.contains("\nALARM") && status.contains("insecure = true"), "{status}");
     let (_, cluster) = site.call(0, "GET", "/v1/cluster", None);
     assert_eq!(cluster["details"]["access"]["insecure"], true);
     assert!(text(&cluster["alarms"][0]).contains("insecure = true"));

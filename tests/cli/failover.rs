@@ -79,10 +79,15 @@ fn a_lost_response_is_retried_for_reads_but_not_for_writes() {
 
 #[test]
 fn a_write_fails_over_after_a_503_that_guarantees_no_effect() {
-    for (error_code, message) in [("no-leader", "no agent leads at the moment"), ("unavailable", "this agent is stopping; nothing was done")] {
+    for (error_code, message) in
+        [("no-leader", "no agent leads at the moment"), ("unavailable", "this agent is stopping; nothing was done")]
+    {
         let live = FakeApi::start(answers);
         let first = FakeApi::start(move |request| {
-            (if request.path == "/livez" { 200 } else { 503 }, json!({"error": {"message": message, "code": error_code}}))
+            (
+                if request.path == "/livez" { 200 } else { 503 },
+                json!({"error": {"message": message, "code": error_code}}),
+            )
         });
         run("task run web", &first.url, &[&first.url, &live.url]);
         assert_eq!(changes(&live), ["POST /v1/tasks/web/run"], "{message}");
@@ -99,7 +104,11 @@ fn a_deploy_whose_response_is_lost_does_not_report_another_callers_revision() {
             (200, json!({"request_id": "r", "task": "web", "revisions": [revision]}))
         }
         "/v1/runs" => {
-            let run = RunBody { outcome: Some(OpenEnum::parse("success")), revision_number: Some(2), ..RunBody::new("1", "web") };
+            let run = RunBody {
+                outcome: Some(OpenEnum::parse("success")),
+                revision_number: Some(2),
+                ..RunBody::new("1", "web")
+            };
             (200, json!({"request_id": "r", "answered_by": "a", "runs": [run], "coverage": RunsCoverage::default()}))
         }
         _ => answers(request),

@@ -40,7 +40,7 @@ fn a_rollout_that_stops_each_old_machine_first_keeps_quorum() {
     }
     site.wait_leader(4, &[3, 5]);
     site.wait_all_ran(4);
-    wait_status(&site, 5, "3 of 3 voters alive, 2 needed; survives 1 more failure");
+    wait_status(&site, 5, "3 of 3 voters, survives 1 failure");
     // A runbook may still remove the old voter, which this leader has never met.
     output_of(&site, 5, &["force-leave", "-auto-approve", "a1"]);
     site.end();
@@ -105,10 +105,10 @@ fn status_gives_the_commands_that_restore_failure_tolerance_after_an_overlap() {
     site[1].kill();
     site[2].kill();
     wait_status(&site, 0, "quorate force-leave a2 && quorate force-leave a3");
-    wait_status(&site, last, "survives no more");
+    wait_status(&site, last, "survives no failure");
     for id in ["a2", "a3"] {
         output_of(&site, last, &["force-leave", "-auto-approve", id]);
     }
-    wait_status(&site, last, "survives 1 more failure");
+    wait_status(&site, last, "survives 1 failure");
     site.end();
 }

@@ -106,7 +106,10 @@ fn shutdown_saves_state_and_leftover_state_files_are_pushed_or_hold_the_task() {
     assert!(refused.status == 409 && refused.body.contains("quorate state dismiss net"), "{}", refused.body);
     for words in [&["status"][..], &["task", "show", "net"]] {
         let text = said(&site, 2, words).split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains("(held):") && text.contains("`quorate state dismiss net`. Dismissing alone"), "{text}");
+        assert!(
+            text.contains("is held (unsaved-state)") && text.contains("`quorate state dismiss net`. Dismissing alone"),
+            "{text}"
+        );
     }
     assert!(site[0].get("/metrics").unwrap().body.contains("quorate_task_held{task=\"net\"} 1"));
     let states = site[0].get("/v1/cluster/state").unwrap().json::<Value>();

@@ -57,7 +57,7 @@ fn cannot_replicate(packets: &str) {
     eventually("the follower is not ready", || body(1, "/readyz").contains(text));
     for number in [0, 2] {
         wait_status(&site, number, text);
-        wait_status(&site, number, "a2 cannot replicate; survives no more");
+        wait_status(&site, number, "3 of 3 voters, survives no failure");
         assert!(body(number, "/metrics").contains(series));
         output_of(&site, number, &["ready", "-wait", "30s"]);
     }
@@ -65,7 +65,7 @@ fn cannot_replicate(packets: &str) {
 
     nft(&host, "flush chain inet chaos in");
     output_of(&site, 1, &["ready", "-wait", "1m"]);
-    wait_status(&site, 0, "survives 1 more failure");
+    wait_status(&site, 0, "survives 1 failure");
     assert!(!body(0, "/metrics").contains(series));
     site[0].kill();
     site.wait_leader(1, &[1, 2]);

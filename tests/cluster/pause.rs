@@ -24,7 +24,7 @@ fn a_pause_survives_failover_and_each_task_catches_up_once() {
         "{error}"
     );
     let screen = said(&site.command(1, &["status"]));
-    assert!(screen.starts_with("PAUSED") && screen.contains("left)") && !screen.contains('\u{1b}'), "{screen}");
+    assert!(screen.contains("\nPAUSED") && screen.contains("left)") && !screen.contains('\u{1b}'), "{screen}");
     let metrics = site[0].get("/metrics").unwrap().body;
     assert!(metrics.contains("quorate_paused 1") && metrics.contains(r#"reason="move \"rack\"\\n"#), "{metrics}");
 

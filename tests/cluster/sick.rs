@@ -127,7 +127,7 @@ fn a_cluster_of_one_keeps_its_leader_and_shows_its_status_while_its_writes_hang(
     let mut push = TcpStream::connect(single.site[0].addr.to_string()).unwrap();
     let head = format!("PUT /v1/cluster/state/t HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}", state.len());
     write!(push, "{head}\r\n\r\n{state}").unwrap();
-    single.wait_status(0, "a1 has an unresponsive disk");
+    single.wait_status(0, "has finished no write");
     assert_eq!(single.get(0, "/status/cluster")["leader"], "a1");
     assert_eq!(single.get(0, "/v1/cluster/state")["states"], json!([]));
     push.set_nonblocking(true).unwrap();

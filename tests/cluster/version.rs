@@ -13,12 +13,11 @@ fn says(site: &Site, number: usize, command: &str) -> String {
     String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Starts three agents, of which the last holds the version at 1.
-fn held(in_cluster: &str) -> Site {
+/// Starts three agents, of which the last holds the version at 11.
+fn held() -> Site {
     let mut site = Site::new(3, "calm", "1h", Vec::new());
-    in_cluster.clone_into(&mut site.shape.in_cluster);
     let mut old = site.shape.clone();
-    old.in_cluster.push_str("\nversion = 1");
+    old.in_cluster.push_str("\nversion = 11");
     site.configure(0);
     site.configure(1);
     site.configure_as(2, &old);
@@ -32,33 +31,33 @@ fn held(in_cluster: &str) -> Site {
 
 #[test]
 fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
-    let mut site = held("at_rest {}");
+    let mut site = held();
     let task = json!({"task": {"name": "made", "command": ["true"], "condition": {"members": {}}}});
     eventually("a task is created", || {
         site[0].send("POST", "/v1/tasks", Some(&task)).is_some_and(|it| it.status == 201)
     });
-    let reviewed = json!({"task": {"name": "reviewed", "module": site.path(), "approval": "always", "condition": {"members": {}}}});
-    let refused = site[1].send("POST", "/v1/tasks", Some(&reviewed)).unwrap();
+    let ordered = json!({"task": {
+        "name": "ordered", "command": ["true"], "after": ["made"], "order_only": true,
+        "condition": {"services": {"names": ["web"]}},
+    }});
+    let refused = site[1].send("POST", "/v1/tasks", Some(&ordered)).unwrap();
     assert!(refused.status == 409 && refused.body.contains("because of a3"), "{}", refused.body);
     for command in ["status", "members"] {
         let text = says(&site, 1, command);
-        assert!(text.contains("cluster version 1; held below 12 by a3"), "{text}");
+        assert!(text.contains("cluster version 11; held below 12 by a3"), "{text}");
     }
-    let status = says(&site, 0, "status");
-    assert!(status.contains("`at_rest` needs cluster version 5, and the cluster has 1 because of a3"), "{status}");
-    assert_eq!(details(&site, 0)["state_encrypted"], false);
-    assert!(site[0].get("/metrics").unwrap().body.contains("quorate_cluster_version 1\n"));
+    assert!(site[0].get("/metrics").unwrap().body.contains("quorate_cluster_version 11\n"));
 
     site[2].kill();
     site.wait_view(0, "a3 is down", |view| view.members[2].state == "down");
     assert_eq!(details(&site, 0)["cluster_version"]["held_by"], json!(["a3"]), "an absent voter counts");
-    assert!(!site[0].log().contains("re-encrypted"));
 
     site.start(2);
     for number in 0..3 {
         eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 12);
-        assert_eq!(details(&site, number)["state_encrypted"], true);
     }
-    eventually("the stored values are encrypted", || (0..3).any(|it| site[it].log().contains("re-encrypted")));
+    eventually("the task is created", || {
+        site[1].send("POST", "/v1/tasks", Some(&ordered)).is_some_and(|it| it.status == 201)
+    });
     site.end();
 }

@@ -67,7 +67,7 @@ fn only_a_member_that_is_down_is_forced_to_leave() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.code() == Some(code) && text.contains(expected), "{words:?}: {text}");
     };
-    says(&site, 0, &["status"], 0, "survives 1 more failure");
+    says(&site, 0, &["status"], 0, "survives 1 failure");
     says(&site, 1, &["force-leave", "-auto-approve", "a3"], 11, "a3 is alive");
     says(&site, 1, &["force-leave", "-auto-approve", "a9"], 11, "member a9 not found");
     site[2].kill();

@@ -28,7 +28,7 @@ fn a_machine_is_replaced_with_the_same_id() {
     // Leadership returns to the new agent, so there is briefly no leader.
     machines.site.wait_leader(0, &[0, 1, 2]);
     let printed = machines.shell(0, "quorate status");
-    assert!(printed.contains("survives 1 more failure"), "{printed}");
+    assert!(printed.contains("survives 1 failure"), "{printed}");
     machines.site[1].kill();
     machines.site.wait_leader(0, &[0, 2]);
     machines.end(0);
@@ -61,7 +61,7 @@ fn a_cluster_grows_and_shrinks() {
     let new = [machines.provide(), machines.provide()];
     steps.run(&mut machines, &new);
     until("all five vote", || (0..5).all(|number| machines.voters(number).len() == 5));
-    assert!(machines.shell(0, "quorate status").contains("survives 2 more failures"));
+    assert!(machines.shell(0, "quorate status").contains("survives 2 failures"));
     let printed = steps.run(&mut machines, &[0, 1]);
     assert!(
         printed.contains("tolerance will drop from 2 to 1") && printed.matches("Warning").count() == 1,

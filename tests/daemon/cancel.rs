@@ -188,7 +188,7 @@ fn a_run_that_exceeds_its_timeout_is_terminated_and_not_retried() {
     assert!(error.contains("timed out: exceeded the timeout of 3s"), "{error}");
     assert!(!is_alive(&pid(&sandbox)));
     let (well, text) = command(&sandbox, &agent, &["task", "show", "late"]);
-    assert!(well && text.contains("  timed out\n") && text.contains("3s, then SIGINT"), "{text}");
+    assert!(well && text.contains("  timed out (error above)\n") && text.contains("3s, then SIGINT"), "{text}");
     let now = &agent.json("/v1/cluster/tasks")["tasks"][0];
     assert_eq!((&now["activity"]["state"], &now["events"][0]["outcome"]), (&json!("idle"), &json!("timed-out")));
 }

@@ -95,7 +95,7 @@ fn status_warns_about_an_expiring_certificate_until_it_is_renewed() {
     sign(90);
     eventually("the warning ends", || {
         let shown = status();
-        shown.contains("Leader") && !shown.contains("-renew")
+        shown.contains("a1 is healthy") && !shown.contains("-renew")
     });
 }
 

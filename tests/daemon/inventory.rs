@@ -3,6 +3,7 @@
 mod built_in;
 mod changes;
 mod filters;
+mod pinned;
 mod plans;
 
 use std::fs;

@@ -1,5 +1,4 @@
-//! Devices that are down, hang or dislike connections, and edits that wait. No operator acts, and the timers are the
-//! default ones.
+//! Devices that are down, hang or dislike connections. No operator acts, and the timers are the default ones.
 
 use std::fs;
 use std::io::Write as _;
@@ -172,32 +171,5 @@ fn hung_runs_stop_another_device_only_under_a_configured_limit() {
     test_support::within(Duration::from_mins(2), "lb runs", || task(&agent, "lb")["summary"]["status"] == "in-sync");
     for (agent, name) in [(&agent, "fw8"), (&strict, "lb")] {
         assert_eq!(task(agent, name)["obstacles"][0]["name"], "queued");
-    }
-}
-
-#[test]
-fn an_edit_that_waits_for_the_cluster_version_stops_the_task_only_if_it_restricts_runs() {
-    let (sandbox, gossip_port) = (Sandbox::new(), free_port());
-    let config = |edit: &str| {
-        format!(
-            r#"high_availability {{ cluster {{ version = 9 gossip {{ bind = "127.0.0.1:{gossip_port}" profile = "calm" }} }} }}
-            target "lb" {{}}
-            task {{ name = "t" command = ["true"] {ON_MEMBERS} {edit} }}"#
-        )
-    };
-    let agent = sandbox.start(&config(""));
-    wait_for_status(&agent, "t", "in-sync");
-    let (original, drift) =
-        (fs::read_to_string(sandbox.path("agent.hcl")).unwrap(), r#"drift { every = "1h" action = "correct" }"#);
-    for (more, obstacle) in
-        [("", "files-wait"), (r#"targets = ["lb"]"#, "cluster-version"), ("enabled = false", "cluster-version")]
-    {
-        sandbox.file("agent.hcl", original.replace(&config(""), &config(&format!("{drift} {more}"))));
-        let said = output_of(&sandbox, &agent, "reload");
-        assert!(said.contains("waits: the new definition of task t: `drift`") && !said.contains("deploy"), "{said}");
-        until(obstacle, || task(&agent, "t")["obstacles"][0]["name"] == obstacle);
-        let events = agent.events("t").len();
-        output_of(&sandbox, &agent, "task run -wait t");
-        assert_eq!(agent.events("t").len() - events, usize::from(obstacle == "files-wait"), "{more}");
     }
 }

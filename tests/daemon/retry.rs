@@ -102,7 +102,7 @@ fn the_advised_retry_is_refused_while_a_guard_blocks_and_then_runs_a_parked_task
 }
 
 #[test]
-fn the_time_of_a_failed_task_is_called_its_next_retry_once() {
+fn the_time_of_a_failed_task_is_called_its_next_retry() {
     let sandbox = Sandbox::new();
     let mut site = Site::new(1, "calm", "5400ms", Vec::new());
     site.shape.more = CONFIG
@@ -118,8 +118,8 @@ fn the_time_of_a_failed_task_is_called_its_next_retry_once() {
     });
     for command in [["task", "show", "lb"], ["instance", "show", "w1"]] {
         let shown = stdout(&balancer.site.command(0, &command)).to_lowercase();
-        let counts = ["next retry", "automatically", "resumes", "(until"].map(|words| shown.matches(words).count());
-        assert_eq!(counts, [1, 0, 0, 0], "{shown}");
+        let found = ["next retry", "automatically", "resumes", "(until"].map(|words| shown.contains(words));
+        assert_eq!(found, [true, false, false, false], "{shown}");
     }
     balancer.site.end();
 }

@@ -143,7 +143,10 @@ fn the_cli_parses_real_api_responses() {
         String::from_utf8(out.stdout).unwrap()
     };
     let screen = run(&["status"]);
-    assert!(screen.starts_with("Cluster  edge is healthy: 3 of 3 voters, survives 1 failure. Leader: cts-02, for "), "{screen}");
+    assert!(
+        screen.starts_with("Cluster  edge is healthy: 3 of 3 voters, survives 1 failure. Leader: cts-02, for "),
+        "{screen}"
+    );
     assert!(screen.contains("\nweb   running  "), "{screen}");
     assert!(screen.contains(": exit status 1\n"), "{screen}");
     assert!(run(&["members"]).contains("\ncts-02  suspect  yes    no"));

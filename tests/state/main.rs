@@ -83,7 +83,7 @@ fn a_second_holder_of_the_lock_is_refused() {
 }
 
 #[test]
-fn a_10_mib_state_is_stored_and_one_above_16_mib_is_rejected() {
+fn a_10_mib_state_is_stored_and_one_above_the_limit_is_rejected() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let agent = StateListener::start("a1", &cluster);
     // Input and output of the resource: five mebibytes each.

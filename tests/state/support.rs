@@ -15,10 +15,10 @@ use quorate::cluster::settings::LeadershipMode;
 use quorate::journal::JournalEntry;
 use quorate::peer::at_rest::UnreadableValue;
 use quorate::peer::gossip::command::ProposeError;
-use quorate::run::state::{Registers, RunCredentials, StateHandler};
+use quorate::run::state::{Registers, RunCredentials, StateHandler, call_in_parts};
 use quorate::state::{
-    Credential, Leadership, StateAccess, StateCall, StateCaller, StateRequest, StateResponse, StateResponseFuture,
-    StateService, Token,
+    CONTENT_MAX, Credential, Leadership, StateAccess, StateCall, StateCaller, StateRequest, StateResponse,
+    StateResponseFuture, StateService, Token,
 };
 use quorate::task::RunId;
 use quorate::terraform::backend_http;
@@ -82,7 +82,16 @@ pub(crate) struct Cluster {
 
 impl StateService for Cluster {
     fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
-        Box::pin(self.handler.handle(call))
+        Box::pin(async move { call_in_parts(&SingleMessages(&self.handler), &call, CONTENT_MAX).await })
+    }
+}
+
+#[derive(Debug)]
+struct SingleMessages<'a>(&'a StateHandler<Fake>);
+
+impl StateService for SingleMessages<'_> {
+    fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
+        Box::pin(self.0.handle(call))
     }
 }
 
@@ -99,7 +108,6 @@ impl Cluster {
             leader: id(leader),
             epoch: Epoch(epoch),
             cluster: ClusterId([7; 16]),
-            supports_orphans: true,
             restore_epoch: Epoch(0),
         };
         self.fake.0.lock().unwrap().leadership = Some(leadership);

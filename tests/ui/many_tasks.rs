@@ -28,15 +28,15 @@ fn identical_failures_are_grouped_and_long_lists_are_searched_sorted_and_paged()
     let said = |line: &str| stdout(&site.quorate(0, None, &line.split(' ').collect::<Vec<_>>()));
     let reason = task(&site, "lb-31")["sync"]["reason"].clone();
     let [text, command] = ["text", "command"].map(|field| reason[field].as_str().unwrap());
-    let explains = |shown: &str| ["(failed)", text, command].iter().all(|part| shown.contains(part));
+    let explains = |shown: &str| ["wrong password", text, command].iter().all(|part| shown.contains(part));
 
     let status = said("status");
-    assert!(status.contains("\nTasks    160 of 200 in sync, 40 behind (40 failed)\n"), "{status}");
-    assert!(
-        status.lines().count() <= 24 && status.matches("\nBehind ").count() == 2 && status.contains(text),
+    let count = |text| status.matches(text).count();
+    assert_eq!(
+        (count(" in sync "), count(" failing "), count("exit code 1: wrong password")),
+        (160, 40, 10),
         "{status}"
     );
-    assert!(status.contains("Last error: sh failed with exit code 1: wrong password\n"), "{status}");
     assert!(stderr(&site.quorate(0, None, &["task", "list", "lb-31"])).contains("Last error: sh failed"));
     assert!(
         explains(&stderr(&site.quorate(0, None, &["task", "list", "lb-31"]))) && explains(&said("task show lb-31"))

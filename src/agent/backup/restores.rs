@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::runtime;
-use quorate_cluster::Feature;
 use quorate_cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::access::Caller;
@@ -81,7 +80,6 @@ impl Restores {
                     .into(),
             );
         }
-        view.version.require(Feature::Restore).map_err(|error| BackupError::Conflict(error.to_string()))?;
         if let Some(required_version) =
             header.cluster_version.filter(|required_version| *required_version > view.version.number)
         {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_base::runtime;
-use quorate_cluster::Feature;
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{ChangeResponse, Coordinator, RecoveredData, local_process};
 use quorate_core::delegation::calls::{Call, Reply};
@@ -119,7 +118,7 @@ impl Files {
         let pack_contents = !coordinator.uses_local_config();
         async move {
             let Some(mut recovered) = this.reader.read_for_failover().await? else { return Ok(None) };
-            for (name, task) in &mut recovered.tasks.legacy_tasks {
+            for (name, task) in &mut recovered.tasks.local_tasks {
                 if task.is_missing_variables(name, task_registry.local_config()) {
                     task.set_content(
                         &this.replica.get(&REVISION_CONTENT.register.key(name)).await?.unwrap_or_default(),
@@ -206,14 +205,12 @@ impl Files {
         self.health_report.send_modify(|it| it.differing = modules.iter().map(ToString::to_string).collect());
     }
 
-    /// Submits local configuration edits to the leader, if it supports that. Returns which took effect and which are
+    /// Submits local configuration edits to the leader. Returns which took effect and which are
     /// still pending.
     async fn send_report(&self, report: FilesReport, report_seq: u64) -> Option<ReloadDiff> {
         let view = self.transport.views.borrow().clone();
         let leader = view.members.iter().find(|it| it.leader && it.id != view.observer)?;
-        if leader.version? < Feature::FullRevisions.since()
-            || !view.members.iter().any(|it| it.voter && it.id == view.observer)
-        {
+        if !view.members.iter().any(|it| it.voter && it.id == view.observer) {
             return None;
         }
         let (instance, generation) = local_process(&view);

@@ -272,7 +272,6 @@ fn start_core(
     cluster.handle_routes(routes, now);
     cluster.handle_address_book(opened.peers, now);
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
-    at_rest.track_cluster_version(views.clone());
     let (death_notification_tx, death_notification_rx) = watch::channel(DeathNotification::default());
     let (keyring_tx, keyring_rx) = watch::channel(None);
     runtime::spawn(keyring::watch_register(keys.clone(), at_rest.clone(), keyring_rx, commands.clone()));

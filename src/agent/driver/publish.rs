@@ -7,9 +7,8 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::{DiskFault, Event, Feature, View};
+use quorate_cluster::{DiskFault, Event, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
-use quorate_core::definition::spec::Executors;
 use quorate_core::health::{ConfigReport, Dependency, DependencyChecks, HealthVerdict};
 use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
@@ -46,8 +45,6 @@ pub(super) struct Publisher {
     disk_fault: Option<DiskFault>,
     /// The progress update counter at the last publication.
     progress_version: u64,
-    /// Whether runs are delegated to members (`executors = "members"`).
-    delegation_enabled: bool,
 }
 
 impl Publisher {
@@ -69,7 +66,6 @@ impl Publisher {
             differences: BTreeMap::new(),
             disk_fault: None,
             progress_version: 0,
-            delegation_enabled: settings.runs.executors == Executors::Members,
         }
     }
 
@@ -81,11 +77,7 @@ impl Publisher {
         sources: BTreeMap<quorate_core::definition::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
-        let (mut view, snapshot) = (self.view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
-        let version_error = view.version.require(Feature::Delegation).err().filter(|_| view.no_data_advice.is_none());
-        if let Some(reason) = version_error.filter(|reason| self.delegation_enabled && !reason.agents.is_empty()) {
-            Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {reason}"));
-        }
+        let (view, snapshot) = (self.view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
         let is_leader = snapshot.is_some();
         self.progress_version = progress.update_count();
         self.forget_retired_agents(&view);

@@ -13,7 +13,7 @@ use quorate_agent::snapshot::current_reason;
 use quorate_cluster::autopilot::faults;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
-use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
+use quorate_cluster::version::{ClusterVersion, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::{AnonymousPolicy, RequiredPermission, Role, Scope};
 use quorate_core::definition::duration;
@@ -139,7 +139,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
             anonymous: rules.map_or(AnonymousPolicy::Write, |rules| rules.default).into(),
             insecure: context.insecure,
         },
-        state_encrypted: snapshot.encrypted_at_rest.map(|encrypts| encrypts && plain_text_alarm(snapshot).is_none()),
+        state_encrypted: snapshot.encrypted_at_rest,
         losses_survived: snapshot.view.has_voters().then(|| snapshot.health.failure_tolerance()),
         losses_survived_after_leave: snapshot.health.tolerance_after_leave,
         replication_faults: replication_faults(&snapshot.view),
@@ -166,18 +166,6 @@ fn cluster_version(version: &ClusterVersion) -> ClusterVersionBody {
         held_by: version.blocking_agents().filter(|_| version.number < NEWEST).map(ToString::to_string).collect(),
         too_old: version.outdated_agents().map(ToString::to_string).collect(),
     }
-}
-
-/// The alarm that `at_rest` is configured, but has no effect yet because of older agents.
-fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
-    // An agent without data does not know the version.
-    let version = snapshot.view.no_data_advice.is_none().then_some(&snapshot.view.version)?;
-    let is_encryption_pending = snapshot.encrypted_at_rest == Some(true) && version.number < Feature::AtRest.since();
-    let version_error = version
-        .require(Feature::AtRest)
-        .err()
-        .filter(|version_error| is_encryption_pending && !version_error.agents.is_empty())?;
-    Some(format!("data is stored in plain text for now: {version_error}"))
 }
 
 fn witness_body(consul_witness: &ConsulWitnessView) -> WitnessBody {
@@ -286,7 +274,7 @@ fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str
         index: view.index,
         request_id: request_id.to_owned(),
         reason: view.reason.clone(),
-        alarms: view.alarms.iter().cloned().chain(plain_text_alarm(snapshot)).collect(),
+        alarms: view.alarms.clone(),
         health: snapshot.health.as_ref().into(),
         details: None,
     }

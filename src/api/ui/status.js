@@ -66,7 +66,7 @@ export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCall
 export function statusDetails(task) {
   const obstacle = advised(task.sync?.reason, task.next);
   return [
-    obstacle && obstacle.text.startsWith(task.summary.reason) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
+    obstacle?.text.startsWith(task.summary.reason) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
     errorLine(task.summary.error),
     obstacle?.command && h("div", {}, adviceCommands(obstacle)),
   ];

@@ -21,11 +21,7 @@ const SERVICE_DIR: &str = "/var/lib/quorate";
 /// Connects to the local agent. A caller with credentials is still limited to their role.
 ///
 /// `cause` is the error from the default address. It is returned if this host has no agent.
-pub(super) fn connect(
-    address: &Address,
-    token: Option<&Token>,
-    cause: ClientError,
-) -> Result<Connection, ClientError> {
+pub(super) fn connect(address: &Address, token: Option<&Token>, cause: ClientError) -> Result<Connection, ClientError> {
     let problem = match find_socket() {
         Ok(None) => match trusted_loopback().and_then(|loopback| loopback.skipped_user()) {
             Some(user) => {

@@ -1,4 +1,4 @@
-//! A readiness rule that each agent evaluates locally, so that it also works if the leader runs an earlier release.
+//! A readiness rule that each agent evaluates locally.
 
 use quorate_proto::identity::AgentRole;
 

@@ -56,7 +56,7 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    /// Reads the record. Skips the entries of `voters`, which a leader of an earlier release does not remove.
+    /// Reads the record. Skips the entries of `voters`, which earlier releases did not remove.
     pub(super) fn read(registers: &Registers, voters: &[Voter]) -> Self {
         let stored = registers.get(DEPARTURES_KEY).and_then(|(_, value)| value.as_ref()?.inline());
         let mut record: Self = stored.and_then(|bytes| codec::decode_frame(bytes).ok()).unwrap_or_default();

@@ -9,7 +9,6 @@ pub(super) mod deployments;
 pub(super) mod desired;
 mod failover;
 mod first_init;
-mod migration;
 mod obstacles;
 pub(super) mod retries;
 pub(super) mod revisions;
@@ -31,9 +30,9 @@ use super::state::State;
 use super::state::leader_state::Definitions;
 use super::workspaces::{renames, task_removal};
 use super::{ChangeError, Mode, ReloadedFiles};
+use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REPORTERS;
@@ -70,18 +69,11 @@ pub(super) fn leader_info(state: &State) -> LeaderInfo {
     let (instance, _) = local_process(&state.view);
     let epoch = state.recorder.epoch().unwrap_or_default().0;
     let origin = RevisionOrigin { agent: agents.leader.clone(), instance, epoch, at, cause: RevisionCause::First };
-    let may_store = state.view.version.allows(Feature::Revisions) || state.term.definitions.stores_full_revisions;
-    let reader_version = state.term.definitions.stores_full_revisions.then_some(state.view.version.number);
-    LeaderInfo { agents, origin, stores_modules: may_store && !uses_local_config(state), reader_version }
+    LeaderInfo { agents, origin, stores_modules: !uses_local_config(state), reader_version: state.view.version.number }
 }
 
-/// Whether the cluster version allows this leader to store revisions that contain the entire task definition.
-fn allows_full_revisions(state: &State) -> bool {
-    state.view.version.allows(Feature::FullRevisions) && !uses_local_config(state)
-}
-
-/// Handles a change in membership or cluster version. Pending changes may now wait for different agents, and from
-/// version 7 each revision contains the entire task definition.
+/// Handles a change in membership or cluster version. Pending changes may now wait for different agents, or no longer
+/// for the version.
 pub(super) fn handle_view(state: &mut State) {
     let agents = agents(&state.view);
     if state.term.definitions.agents != agents {
@@ -94,16 +86,9 @@ pub(super) fn handle_view(state: &mut State) {
         state.term.definitions.agents = agents;
         adopt_shared_overrides(state);
         state.reconciler(&leader_info(state)).handle_agents_changed();
-        migration::confirm_from_reports(state);
-    }
-    if !state.term.definitions.stores_full_revisions && allows_full_revisions(state) {
-        state.term.definitions.stores_full_revisions = true;
-        state.term.definitions.legacy_tasks.keys().for_each(|name| state.registry.mark_changed(name));
-        migration::confirm_from_reports(state);
-        store_reporters(state);
     }
     let definitions = &mut state.term.definitions;
-    if definitions.stores_full_revisions && definitions.cluster_version < state.view.version.number {
+    if definitions.cluster_version < state.view.version.number {
         definitions.cluster_version = state.view.version.number;
         state.reconciler(&leader_info(state)).handle_version_raised();
     }
@@ -122,9 +107,9 @@ fn adopt_shared_overrides(state: &mut State) {
     }
 }
 
-/// Persists which agents have reported their configuration files. The register does not exist below cluster version 7.
+/// Persists which agents have reported their configuration files.
 fn store_reporters(state: &mut State) {
-    if state.term.definitions.stores_full_revisions {
+    if !uses_local_config(state) {
         state.recorder.write([REPORTERS.put("", &state.term.definitions.reporters)]);
     }
 }
@@ -152,7 +137,6 @@ pub(super) fn handle_report(
         || last_report
             .is_none_or(|last_report| last_report.tasks != report.tasks || last_report.unloaded != report.unloaded);
     definitions.reports.insert(report.agent.clone(), report.clone());
-    migration::confirm_from_reports(state);
     if !leader.stores_modules {
         return None;
     }
@@ -192,7 +176,6 @@ pub(super) fn reload(
     state.tasks.set_rollout_blocks(blocks);
     let old_registry = std::mem::replace(&mut state.registry, registry);
     state.adoption = adoption;
-    migration::confirm_by_reload(state);
     let still_deleted = state.registry.deleted_task_names();
     let pending_tasks = Adoption::pending_tasks(&state.registry, &leader.agents.leader, &leader.agents);
     let mut diff =
@@ -367,7 +350,7 @@ pub(super) fn store(task: &TaskName, state: &mut State) {
     }
 }
 
-/// Writes a changed task to its registers, in the format that the cluster version supports.
+/// Writes a changed task to its registers.
 fn write(RegistryChange { name, before }: &RegistryChange, state: &mut State) {
     state.is_snapshot_stale = true;
     if state.term.is_undecodable(name) || state.settings.mode != Mode::Daemon {
@@ -379,20 +362,14 @@ fn write(RegistryChange { name, before }: &RegistryChange, state: &mut State) {
         let cause = new.cause.as_str();
         info!(task = name.as_str(), %revision, number = new.number, cause, by = new.author, "new task revision created");
     }
-    let is_incomplete = migration::is_incomplete(name, state);
-    let leader = leader_info(state);
-    let definitions = &mut state.term.definitions;
-    let is_too_new =
-        definitions.legacy_tasks.contains_key(name) && task.revisions.iter().any(|it| !leader.may_store(&it.spec));
-    let entries = if is_incomplete || is_too_new || !definitions.stores_full_revisions {
-        let instance = (leader.stores_modules && !is_incomplete).then_some(leader.origin.instance.as_str());
-        definitions.legacy_tasks.entry(name.clone()).or_default().write(name, &mut task, instance)
-    } else if let Some(legacy_task) = definitions.legacy_tasks.remove(name) {
-        [
-            legacy_task.delete(name, &task),
-            tasks::write(name, &Task::default(), &mut task, state.registry.stored_tasks()),
-        ]
-        .concat()
+    let is_defined_elsewhere = state.registry.is_known(name) && !state.registry.has(name);
+    let stays_local = uses_local_config(state) || is_defined_elsewhere;
+    let local_tasks = &mut state.term.definitions.local_tasks;
+    let entries = if stays_local {
+        local_tasks.entry(name.clone()).or_default().write(name, &mut task).into_iter().collect()
+    } else if let Some(local_task) = local_tasks.remove(name) {
+        [local_task.delete(name, &task), tasks::write(name, &Task::default(), &mut task, state.registry.stored_tasks())]
+            .concat()
     } else if task == **before {
         Vec::new()
     } else {

@@ -26,9 +26,9 @@ use tracing::warn;
 use self::rotation::Rotation;
 use self::shortfall::{Shortfall, shortfalls};
 use self::ties::Ties;
+use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Feature, View};
 use crate::definition::spec::Executors;
 use crate::health::{Eligibility, EligibilityReport};
 use crate::records::Resignations;
@@ -213,7 +213,7 @@ impl EligibilityTracker {
         match voter.rank {
             Rank::Outranked => true,
             Rank::Best => voter.eligibility == Eligibility::Ineligible || self.drawback(member).is_some(),
-            Rank::Unknown => (is_unranked || self.requires_reports(view)) && view.version.allows(Feature::Eligibility),
+            Rank::Unknown => is_unranked || self.requires_reports(view),
         }
     }
 
@@ -230,7 +230,7 @@ impl EligibilityTracker {
 
     /// Whether this leader will transfer leadership unless the reports change.
     pub(super) fn expects_transfer(&self, view: &View) -> bool {
-        self.voter(&view.observer).rank == Rank::Outranked && view.version.allows(Feature::Eligibility)
+        self.voter(&view.observer).rank == Rank::Outranked
     }
 
     /// Returns the voters to mark eligible or ineligible, and a leadership transfer if this leader must step down.
@@ -241,8 +241,7 @@ impl EligibilityTracker {
         self.recoveries.retain(|(_, at)| now < *at + FLAP_WINDOW);
         let mut flagged = BTreeSet::new();
         let mut successor = None;
-        // Skip this until all agents support it: an older leader would transfer leadership back to an ineligible voter.
-        if self.voters.contains_key(&view.observer) && view.version.allows(Feature::Eligibility) {
+        if self.voters.contains_key(&view.observer) {
             flagged = self.next_ineligible_voters(view, now);
             successor = self.choose_successor(&view.observer, &flagged, now);
         }
@@ -257,10 +256,7 @@ impl EligibilityTracker {
         view: &View,
         now: Duration,
     ) -> Vec<EligibilityDecision> {
-        if self.is_transferring
-            || !self.ties.has_lost(&view.observer, now)
-            || !view.version.allows(Feature::Eligibility)
-        {
+        if self.is_transferring || !self.ties.has_lost(&view.observer, now) {
             return Vec::new();
         }
         let is_better =

@@ -209,8 +209,8 @@ pub enum ChangeResponse {
     Cancelled(CancellationReport),
     /// The response to [`Request::Run`] and [`Request::Retry`].
     RunRequested {
-        /// Identifies the run. `None` if the cluster version does not store tickets.
-        ticket: Option<u64>,
+        /// Identifies the run.
+        ticket: u64,
         /// How many instances the run removes, if the request overrides a guard.
         guarded_removals: Option<usize>,
     },

@@ -22,7 +22,6 @@ use super::state::pending_requests::OneOffPurpose;
 use super::workspaces::{renames, state_pushes};
 use super::{ChangeError, ChangeResponse, Plan, Request, RunMode};
 use crate::access::Caller;
-use crate::cluster::Feature;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange};
 use crate::registry::Source;
@@ -85,7 +84,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             let decided_plan = cx.decide_plan(&task, plan, approved, &caller)?;
             Ok(Changed(ChangeResponse::PlanDecided(
                 decided_plan,
-                if approved { request_run(&task, &caller, cx)? } else { None },
+                if approved { Some(request_run(&task, &caller, cx)?) } else { None },
             )))
         }
         Request::Drain { caller, member, drained } => cx.drain(&member, drained, &caller).map(done),
@@ -228,24 +227,23 @@ fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
     }
 }
 
-/// Requests a run and persists the request. Returns the ticket if the cluster version supports recording tickets in
-/// runs.
-fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
+/// Requests a run and persists the request. Returns its ticket.
+fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
     cx.task(task)?;
     let ticket = cx.state.tasks.requests().trigger(task, Some(caller.to_stored()), cx.state.time.moment())?;
     store_request(task, ticket, caller, cx);
-    Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
+    Ok(ticket)
 }
 
 /// Like [`request_run`], for a run that overrides no guard under this leader or the next.
-fn request_retry(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
+fn request_retry(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
     cx.task(task)?;
     if let Some(guard) = cx.state.tasks.view().blocking_guard(task) {
         return Err(ChangeError::blocked_by(task, &guard.without_override(task)));
     }
     let ticket = cx.state.tasks.requests().retry(task, Some(caller.to_stored()), cx.state.time.moment())?;
     store_request_with_loss(task, ticket, Some(AcceptedLoss::Nothing), caller, cx);
-    Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
+    Ok(ticket)
 }
 
 /// Rejects a request whose run would be blocked by a long-lived obstacle. Requests for unknown tasks are rejected

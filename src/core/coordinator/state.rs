@@ -22,8 +22,8 @@ use self::recorder::{DeferredAction, Recorder};
 use self::successes::Successes;
 use super::eligibility::EligibilityTracker;
 use super::{CallId, ChangeError, ChangeResponse, Mode, Output, Settings, Snapshot, Time};
+use crate::cluster::View;
 use crate::cluster::view::MemberChange;
-use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
 use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange, Reason};
@@ -233,7 +233,7 @@ impl State {
 
     /// Writes the journal entry of a task.
     pub(super) fn record_run(&mut self, task: &TaskName, entry: &JournalEntry) {
-        self.recorder.write(records::journal::entries(task, entry, &self.view.version));
+        self.recorder.write(records::journal::entries(task, entry));
     }
 
     /// Deletes the stored cancellation of a task that a reload has triggered, so that a later leader runs it too.
@@ -250,7 +250,7 @@ impl State {
         }
         let runs = &mut self.term.entry(task).terraform_runs;
         let is_new = runs.add(event);
-        self.recorder.write(is_new.then(|| runs.entry(task, &self.view.version)));
+        self.recorder.write(is_new.then(|| records::TERRAFORM_RUNS.put(task, runs)));
         is_new
     }
 
@@ -417,15 +417,6 @@ impl State {
     /// options.
     pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         self.tasks.view().check_version(spec).map_err(|error| ChangeError::Conflict(error.to_string()))
-    }
-
-    /// Rejects a definition that an older leader would partly discard when rewriting the record.
-    pub(super) fn check_storable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.check_version(spec)?;
-        if spec.run.is_default() {
-            return Ok(());
-        }
-        self.view.version.require(Feature::RunOptions).map_err(|error| ChangeError::Conflict(error.to_string()))
     }
 }
 

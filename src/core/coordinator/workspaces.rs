@@ -16,7 +16,6 @@ use tracing::warn;
 
 use super::Mode;
 use super::state::State;
-use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
@@ -111,13 +110,11 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
 
 /// Stores a task's workspace record, and reports any state lock that blocked its last run as an obstacle.
 fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
-    if state.view.version.allows(Feature::EmptyStates) {
-        workspace.retire_imported();
-    }
+    workspace.retire_imported();
     publish_warnings(task, workspace.warnings.clone(), state);
     match &workspace.usage.blocked_by {
         Some(lock) => {
-            // An executor on an earlier release advises `task run`, which overrides guards.
+            // The stored advice of an earlier release is `task run`, which overrides guards.
             let LockAdvice { text, command } = LockAdvice::new(task, lock.text.clone(), lock.release_command(task));
             state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(command, text));
         }
@@ -254,7 +251,6 @@ pub(super) fn stores_state_locations(state: &State) -> bool {
     let view = &state.view;
     settings.mode == Mode::Daemon
         && (!settings.clustered || view.mode == LeadershipMode::Quorum)
-        && view.version.allows(Feature::StateLocations)
         && settings.rules.is_enabled(Rule::StateLocation)
 }
 

@@ -1,5 +1,5 @@
 //! Durations in Go's notation, as in CTS and Consul: `300ms`, `1.5h`, `1h2m3s`. Days (24 hours) and weeks are accepted
-//! but never written, because CTS clients and older agents do not support them.
+//! but never written, because CTS clients do not support them.
 
 use std::time::Duration;
 

@@ -163,8 +163,7 @@ pub struct InventoryQuery {
     pub filter: String,
 }
 
-/// Agents before cluster version 8 would ignore an additional field, and run the task without its filter. So a filtered
-/// query has no `services` field, which makes it undecodable for them.
+/// The stored form of a query. A filtered query has no `services` field.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredInventoryQuery {

@@ -215,8 +215,7 @@ pub enum Condition {
     },
     /// No condition: the task runs when a new leader is elected, and on request.
     None,
-    /// Two or more `condition` blocks, each of which triggers the task. None of them is a schedule. Agents before
-    /// cluster version 8 cannot decode this variant, so they never run the task with only some of its sources.
+    /// Two or more `condition` blocks, each of which triggers the task. None of them is a schedule.
     Multiple(Vec<Self>),
 }
 

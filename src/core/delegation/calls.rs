@@ -212,8 +212,7 @@ pub enum Reply {
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
     /// The named task already owns the URL that [`Call::StoreWorkspace`] claims.
     UrlOwnedBy(String),
-    /// To [`Call::Revision`]: the task must wait for this reason, so the run stops without failing. A release 0.3
-    /// executor cannot decode this reply, and keeps retrying.
+    /// To [`Call::Revision`]: the task must wait for this reason, so the run stops without failing.
     Postponed(String),
     /// To [`Call::Detached`]: the exits are stored. These runs must be killed, because their tasks no longer wait for
     /// them.

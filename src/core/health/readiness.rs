@@ -4,8 +4,8 @@ use quorate_proto::identity::AgentRole;
 
 use super::record::HealthRecord;
 use super::report::{Duty, Shortfalls};
+use crate::cluster::View;
 use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Feature, View};
 use crate::revision::Digest;
 
 /// The work that a starting agent must be able to do if a voter can.
@@ -46,9 +46,7 @@ pub enum EligibilityGate {
 impl EligibilityGate {
     /// Creates the gate from the first view of a process.
     pub fn new(view: &View, role: AgentRole) -> Self {
-        // The last agent of an upgrade raises the version itself, so its stored version counts.
-        let is_upgrading = view.formed && view.version.number < Feature::PublishedHealth.since();
-        if role == AgentRole::Witness || view.mode == LeadershipMode::Alive || is_upgrading {
+        if role == AgentRole::Witness || view.mode == LeadershipMode::Alive {
             Self::Open
         } else if view.formed {
             Self::Starting
@@ -69,7 +67,7 @@ impl EligibilityGate {
             let has_bootstrapped = view.member(&view.observer).is_some_and(|member| member.voter);
             *self = if has_bootstrapped { Self::Open } else { Self::Starting };
         }
-        if *self != Self::Starting || !view.version.allows(Feature::PublishedHealth) {
+        if *self != Self::Starting {
             return None;
         }
         let voters = view.members.iter().filter(|it| it.voter && it.is_live() && it.role == AgentRole::Agent);

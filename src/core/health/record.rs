@@ -10,9 +10,9 @@ use super::eligibility::EligibilityReport;
 use super::report::{Duty, MemberReport, Observations};
 use super::ssh_keys::KeyChecks;
 use super::targets::UnreachableReports;
+use crate::cluster::View;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::view::MemberView;
-use crate::cluster::{Feature, View};
 
 /// The maximum number of entries, which keeps the record small in a large cluster.
 const ENTRIES_MAX: usize = 64;
@@ -124,7 +124,7 @@ impl HealthRecord {
 
     /// Whether the leader stores its record, so that the other agents can read it.
     pub fn is_published(view: &View) -> bool {
-        view.mode == LeadershipMode::Quorum && view.version.allows(Feature::PublishedHealth)
+        view.mode == LeadershipMode::Quorum
     }
 
     /// Returns the targets that other live members cannot reach.

@@ -22,7 +22,7 @@ pub struct MemberReport {
     pub placement: Option<Digest>,
     /// The expiry of the API certificate in Unix seconds, if that is near.
     pub expiring_certificate: Option<i64>,
-    /// The agent's access to the Consul witness. `None` for an earlier release.
+    /// The agent's access to the Consul witness. `None` in a record of an earlier release.
     pub witness: Option<WitnessAccess>,
     /// What the agent found out about devices, secrets and SSH keys.
     #[serde(skip_serializing_if = "is_default")]
@@ -43,7 +43,7 @@ pub struct Observations {
     pub broken_routes: BTreeSet<String>,
     /// The tasks that use a Vault secret that could not be read.
     pub tasks_without_secret: BTreeSet<TaskName>,
-    /// The hashed paths of the SSH keys that the agent reads. An earlier release lists none.
+    /// The hashed paths of the SSH keys that the agent reads.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub readable_keys: BTreeSet<Digest>,
 }
@@ -76,7 +76,7 @@ pub enum Duty {
     Storage,
     /// The leader's part of a task. That includes its runs, unless they are delegated.
     Task(TaskName),
-    /// Reading one site of a pool. An earlier release does not say which, and then the name is empty.
+    /// Reading one site of a pool. The name is empty in a record of an earlier release.
     Site(String),
     /// Executing the runs of a task that any member may run.
     DelegatedTask(TaskName),

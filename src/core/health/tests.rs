@@ -142,13 +142,9 @@ fn the_gate_waits_for_the_first_checks_unless_the_agent_is_exempt() {
     let waits = |first: &View, role, now: &View| {
         EligibilityGate::new(first, role).check(now, &record, None, ExpectedWork::All).is_some()
     };
-    let mut older = view.clone();
-    older.version.number = 8;
     assert!(waits(&view, AgentRole::Agent, &view));
     assert!(!waits(&view, AgentRole::Witness, &view));
     assert!(!waits(&View { formed: false, ..view.clone() }, AgentRole::Agent, &view), "it bootstraps the cluster");
-    assert!(!waits(&older, AgentRole::Agent, &view), "it completes an upgrade");
-    assert!(!waits(&view, AgentRole::Agent, &older));
     for (expected, passes) in [(ExpectedWork::All, [false; 2]), (ExpectedWork::Leading, [true, false])] {
         let check =
             |words| EligibilityGate::Starting.check(&view, &record, report(words).shortfalls.as_ref(), expected);

@@ -19,7 +19,6 @@ use super::{
     APPLIED_INSTANCES, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN_NAMES, SYNC, SyncRecord,
     Undecodable, Values, WORKSPACE,
 };
-use crate::cluster::{ClusterVersion, Feature};
 use crate::ids::ResourceId;
 use crate::rollout::DependencyProgress;
 use crate::task::{RunId, SavedHistory, SeenNamesByQuery, TaskName};
@@ -133,27 +132,16 @@ pub(crate) fn seen_names_entry(task: &str, names: &SeenNamesByQuery) -> Entry {
 
 /// Returns the write for the full inputs of a module run that just succeeded. If they are too large or unknown, as for
 /// a run inherited from a previous leader, the write deletes the previous inputs instead.
-pub(crate) fn full_inputs_entry(
-    task: &str,
-    history: &SavedHistory,
-    resources: Option<&[ResourceId]>,
-    version: &ClusterVersion,
-) -> Option<Entry> {
+pub(crate) fn full_inputs_entry(task: &str, history: &SavedHistory, resources: Option<&[ResourceId]>) -> Option<Entry> {
     let event = history.events.front()?;
     let revision = event.revision?;
     let last_apply = history.attempts.latest.get().map(|it| LastApply::new(event.id, revision, it.clone(), resources));
-    last_apply_entry(task, last_apply.as_ref(), version)
+    Some(last_apply_entry(task, last_apply.as_ref()))
 }
 
 /// Returns the write for the last apply, or its deletion if it is unknown or too large.
-pub(crate) fn last_apply_entry(task: &str, last_apply: Option<&LastApply>, version: &ClusterVersion) -> Option<Entry> {
-    let deletion = delete_full_inputs(task, version)?;
-    Some(last_apply.map(|it| LAST_APPLY.put(task, it)).filter(fits).unwrap_or(deletion))
-}
-
-/// Returns the write that deletes the last apply's full inputs, if this cluster version stores them.
-pub(crate) fn delete_full_inputs(task: &str, version: &ClusterVersion) -> Option<Entry> {
-    version.allows(Feature::ExtensibleRecords).then(|| LAST_APPLY.delete(task))
+pub(crate) fn last_apply_entry(task: &str, last_apply: Option<&LastApply>) -> Entry {
+    last_apply.map(|it| LAST_APPLY.put(task, it)).filter(fits).unwrap_or_else(|| LAST_APPLY.delete(task))
 }
 
 /// Returns the write for what a task in a dependency chain has applied and attempted, omitting the instances if there

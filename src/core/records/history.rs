@@ -13,7 +13,6 @@ use super::{
     APPLIED_INSTANCES, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, concat_registers, json,
     legacy,
 };
-use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::Fingerprint;
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::drift::DriftState;
@@ -59,36 +58,19 @@ pub enum PersistedHistory {
     Nothing,
     /// This many events are stored in the current format.
     Events(u64),
-    /// The history is in a legacy format. Contains the cluster version and event count if this leader wrote it.
-    Legacy(Option<(u8, u64)>),
+    /// The history is in a legacy format, whose registers the next write deletes.
+    Legacy,
 }
 
 /// Returns the writes that persist a changed history.
-pub fn entries(
-    task: &str,
-    saved_history: &SavedHistory,
-    persisted: &mut PersistedHistory,
-    version: &ClusterVersion,
-) -> Vec<Entry> {
+pub fn entries(task: &str, saved_history: &SavedHistory, persisted: &mut PersistedHistory) -> Vec<Entry> {
     let mut entries = Vec::new();
-    if version.allows(Feature::ExtensibleRecords) {
-        if let PersistedHistory::Legacy(_) = persisted {
-            entries.extend(legacy::history::REGISTERS.iter().map(|register| Entry::new(register.key(task), None)));
-        }
-        entries.extend(event_entries(
-            task,
-            saved_history,
-            if let PersistedHistory::Events(count) = *persisted { count } else { 0 },
-        ));
-        *persisted = PersistedHistory::Events(saved_history.count);
-    } else if saved_history.count > 0 {
-        let stored_count = match *persisted {
-            PersistedHistory::Legacy(Some((number, count))) if number == version.number => count,
-            _ => 0,
-        };
-        entries = legacy::history::entries(task, saved_history, stored_count, version);
-        *persisted = PersistedHistory::Legacy(Some((version.number, saved_history.count)));
+    if *persisted == PersistedHistory::Legacy {
+        entries.extend(legacy::history::REGISTERS.iter().map(|register| Entry::new(register.key(task), None)));
     }
+    let stored_count = if let PersistedHistory::Events(count) = *persisted { count } else { 0 };
+    entries.extend(event_entries(task, saved_history, stored_count));
+    *persisted = PersistedHistory::Events(saved_history.count);
     entries.extend(super::applied::entries_after_run(task, saved_history));
     entries
 }
@@ -153,7 +135,7 @@ pub fn read(
                 ..SavedHistory::default()
             }
         } else if let Some(saved_history) = legacy::history::read(task, value, values) {
-            persisted.insert(task.into(), PersistedHistory::Legacy(None));
+            persisted.insert(task.into(), PersistedHistory::Legacy);
             saved_history
         } else {
             undecodable.insert(task.into(), HISTORY.key(task));

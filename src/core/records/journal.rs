@@ -3,7 +3,6 @@
 use quorate_proto::message::Entry;
 
 use super::{RUN, RUN_INPUTS, Undecodable, Values, legacy};
-use crate::cluster::{ClusterVersion, Feature};
 use crate::journal::{Journal, JournalEntry};
 
 /// Reads the journal from `values`.
@@ -19,20 +18,15 @@ pub fn read(values: &Values, undecodable: &mut Undecodable) -> Journal {
 }
 
 /// Returns the writes that persist a journal entry.
-pub fn entries(task: &str, entry: &JournalEntry, version: &ClusterVersion) -> Vec<Entry> {
-    if !version.allows(Feature::ExtensibleRecords) {
-        return legacy::journal::entries(task, entry);
-    }
+pub fn entries(task: &str, entry: &JournalEntry) -> Vec<Entry> {
     let inputs = entry.inputs.as_ref().map(|inputs| RUN_INPUTS.put(task, inputs));
     [RUN.put(task, entry)].into_iter().chain(inputs).collect()
 }
 
-/// Marks the run in a `run/<task>` value as interrupted, preserving the encoding. Returns `None` if the run already
-/// finished.
+/// Marks the run in a `run/<task>` value as interrupted. Returns `None` if the run already finished.
 pub fn mark_interrupted(value: &[u8]) -> Option<Vec<u8>> {
     let entry = RUN.decode(value).filter(|entry| !entry.finished)?.into_finished(true);
-    let is_legacy = legacy::journal::decode(value).is_some();
-    if is_legacy { legacy::journal::run_entry("", &entry).value } else { RUN.put("", &entry).value }
+    RUN.put("", &entry).value
 }
 
 #[cfg(test)]
@@ -57,29 +51,28 @@ mod tests {
         }
     }
 
-    fn written(entry: &JournalEntry, number: u8) -> Values {
-        let entries = entries("t", entry, &ClusterVersion { number, ..ClusterVersion::default() });
-        entries.into_iter().map(|it| (it.key, it.value.unwrap())).collect()
+    fn written(entry: &JournalEntry) -> Values {
+        entries("t", entry).into_iter().map(|it| (it.key, it.value.unwrap())).collect()
     }
 
     #[test]
     fn an_entry_replaces_the_previous_one_in_every_storage_format() {
-        for (before, after) in [(6, 6), (6, 7), (7, 6), (7, 7)] {
+        for before in [legacy::recorded("journal"), written(&delegated(1))] {
+            assert_eq!(Journal::read(&before).0["t"], delegated(1));
             for entry in [delegated(1).into_finished(true), delegated(2), local(2)] {
-                let mut values = written(&delegated(1), before);
-                values.extend(written(&entry, after));
-                assert_eq!(Journal::read(&values).0["t"], entry, "from version {before} to {after}");
+                let mut values = before.clone();
+                values.extend(written(&entry));
+                assert_eq!(Journal::read(&values).0["t"], entry);
             }
         }
     }
 
     #[test]
-    fn an_interrupted_entry_keeps_its_form_and_the_fields_of_a_later_release() {
-        let entry = JournalEntry { unknown: serde_json::from_str(r#"{"later": 1}"#).unwrap(), ..delegated(1) };
-        assert!(written(&entry, 7)["run/t"].ends_with(br#""later":1}"#));
-        for version in [6, 7] {
-            let expected = written(&entry.clone().into_finished(true), version).remove("run/t");
-            assert_eq!(mark_interrupted(&written(&entry, version)["run/t"]), expected);
+    fn an_interrupted_entry_keeps_its_fields_in_every_storage_format() {
+        let later = JournalEntry { unknown: serde_json::from_str(r#"{"later": 1}"#).unwrap(), ..delegated(1) };
+        for (mut values, entry) in [(legacy::recorded("journal"), delegated(1)), (written(&later), later)] {
+            values.insert("run/t".to_owned(), mark_interrupted(&values["run/t"]).unwrap());
+            assert_eq!(Journal::read(&values).0["t"], entry.into_finished(true));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The storage formats of cluster versions 1 to 6. Every agent reads them, and a leader writes them until the cluster
-//! version is raised.
+//! The storage formats of cluster versions 1 to 6. They are only read.
 //!
 //! Their binary encoding cannot be extended, so an event list or journal entry spans several registers. A task migrates
 //! to the current formats on its next write. Only `records` uses this module.
@@ -16,7 +15,7 @@
 //! | `drift/<task>` | time and result of the latest drift check | JSON | yes |
 //! | `drifted/<task>` | the resources that the latest drift check found | binary | yes |
 //! | `counts/<task>`, `resources/<task>` | counts and addresses of the resources that the latest runs changed | binary | yes |
-//! | `watched/<task>` | hashes of the current and previous conditions and module inputs | JSON | yes |
+//! | `watched/<task>` | hashes of conditions and module inputs, which are not read | JSON | yes |
 //! | `revision/<task>` | the task's module: sources, hashes, commits and versions, and the hashes of replaced parts | JSON | yes |
 //! | `run-revisions/<task>` | the revisions of the latest runs | binary | yes |
 
@@ -33,3 +32,14 @@ const RUN_REGISTERS: &[Register] = &concat_registers::<{ history::REGISTERS.len(
     history::REGISTERS,
     journal::REGISTERS,
 );
+
+/// Returns the registers of the task `t` in one case of `recorded.txt`, which the encoders of release 0.8.0 wrote.
+#[cfg(test)]
+pub(super) fn recorded(case: &str) -> super::Values {
+    let decode = |line: &str| {
+        let (key, hex) = line.strip_prefix(case)?.strip_prefix(' ')?.split_once(' ')?;
+        let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+        Some((key.to_owned(), bytes.collect()))
+    };
+    include_str!("legacy/recorded.txt").lines().filter_map(decode).collect()
+}

@@ -108,7 +108,7 @@ pub struct ApprovalDecision {
 /// The leader's record of what a plan was generated from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanBasis {
-    /// The plan ID. Needed because a leader of an older version replaces a plan without updating this record.
+    /// The plan ID. Needed because earlier releases replaced a plan without updating this record.
     pub plan: RunId,
     /// The settings under which the plan was reviewed.
     pub review: ReviewSettings,

@@ -116,7 +116,7 @@ pub struct StepDownRecord {
     pub member: String,
     /// The time of the request, in Unix seconds.
     pub at: i64,
-    /// The voter that the operator chose, if any. An earlier release ignores it, and holds off only `member`.
+    /// The voter that the operator chose, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! The register `sync/<task>`: the desired state of a task's last successful run, and when the task went out of sync.
 //!
-//! Release 0.3 compares only the condition's data, and sets `needs_run` for any other change. It preserves the
+//! Release 0.3 compared only the condition's data, and set `needs_run` for any other change. It preserved the
 //! `success` field without updating it, so that field is valid only while it refers to the last successful run.
 
 use std::collections::BTreeSet;

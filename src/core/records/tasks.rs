@@ -1,6 +1,7 @@
 //! The registers that define the tasks: one record for each task, and one for each of its revisions and layers.
 
 mod decoder;
+mod local;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,23 +10,23 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::message::Entry;
 
 pub use self::decoder::TaskDecoder;
+pub use self::local::LocalTask;
 use super::legacy;
-pub use super::legacy::tasks::{DefinitionMatch, LegacyTask};
-use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, concat_registers};
+use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values};
 use crate::registry::{FilesComparison, Reporters, Task, TaskRecord, TaskRegistry, TaskRevision, TasksByName};
 use crate::revision::Digest;
 use crate::task::TaskName;
 
 /// The registers that [`StoredTasks::read`] needs.
 pub const REGISTERS: &[Register] =
-    &concat_registers::<5>(&[TASK.register, TASK_REVISION.register, REPORTERS.register], legacy::tasks::REGISTERS);
+    &[TASK.register, TASK_REVISION.register, REPORTERS.register, legacy::tasks::MODULE.register];
 
 /// The tasks decoded from the registers.
 #[derive(Debug, Default)]
 pub struct StoredTasks {
     tasks: TasksByName,
-    /// Tasks stored before cluster version 7, which an agent completes from its own configuration files.
-    pub legacy_tasks: BTreeMap<TaskName, LegacyTask>,
+    /// The tasks that are stored without their definition.
+    pub local_tasks: BTreeMap<TaskName, LocalTask>,
     /// The agents whose configuration files the records describe.
     pub reporters: Reporters,
 }
@@ -38,7 +39,7 @@ impl StoredTasks {
 
     /// Whether nothing has been received from a leader yet, as in a newly bootstrapped cluster.
     pub fn is_empty(&self) -> bool {
-        self.tasks.is_empty() && self.legacy_tasks.is_empty() && self.reporters.is_empty()
+        self.tasks.is_empty() && self.local_tasks.is_empty() && self.reporters.is_empty()
     }
 
     /// Discards the stored revisions, for an agent that runs directly from its own configuration files.
@@ -47,37 +48,36 @@ impl StoredTasks {
             |task: &Task| !task.record.deleted || task.record.pending_changes.files_in_effect().definition.is_some();
         let full_tasks = std::mem::take(&mut self.tasks);
         let full_tasks = full_tasks.iter().filter(|(_, task)| is_relevant(task));
-        self.legacy_tasks.extend(full_tasks.map(|(name, task)| (name.clone(), LegacyTask::new(&task.record))));
-        self.legacy_tasks.values_mut().for_each(LegacyTask::discard_module);
+        self.local_tasks.extend(full_tasks.map(|(name, task)| (name.clone(), LocalTask::new(&task.record))));
+        self.local_tasks.values_mut().for_each(|task| task.module = None);
         self.reporters = Reporters::default();
     }
 
     /// Returns each task's [`TaskRecord::due_since`].
     pub fn due_since(&self) -> impl Iterator<Item = (TaskName, Option<i64>)> {
-        let legacy_records = self.legacy_tasks.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
+        let local_records = self.local_tasks.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
         let full_tasks = self.tasks.iter().map(|(name, task)| (name, &task.record));
-        full_tasks.chain(legacy_records).map(|(name, record)| (name.clone(), record.due_since()))
+        full_tasks.chain(local_records).map(|(name, record)| (name.clone(), record.due_since()))
     }
 
     /// Returns a copy of the task registry `base` that contains these tasks.
     pub fn registry(&self, base: &TaskRegistry) -> TaskRegistry {
         let mut tasks = self.tasks.clone();
-        for (name, task) in self.legacy_tasks.iter().filter(|(name, _)| !self.tasks.contains_key(*name)) {
+        for (name, task) in self.local_tasks.iter().filter(|(name, _)| !self.tasks.contains_key(*name)) {
             tasks.insert_mut(name.clone(), Arc::new(task.reconstruct(name, base.local_config())));
         }
         base.with_tasks(tasks)
     }
 
-    /// Like [`TaskRegistry::compare_files`], for a follower's [`Self::registry`]. Tasks in the legacy format were
-    /// reconstructed from the follower's local configuration, so they are compared with their stored hashes instead.
+    /// Like [`TaskRegistry::compare_files`], for a follower's [`Self::registry`]. A [`LocalTask`] was
+    /// reconstructed from the follower's local configuration, so it is compared with its stored hash instead.
     pub fn compare_files(&self, registry: &TaskRegistry, local_id: &str) -> FilesComparison {
         let mut comparison = registry.compare_files(local_id);
-        for (name, task) in &self.legacy_tasks {
+        for (name, task) in &self.local_tasks {
             comparison.definitions.remove(name);
             comparison
                 .definitions
                 .extend(task.definition_diff(registry.local_config().spec(name)).map(|diff| (name.clone(), diff)));
-            comparison.report.definitions.extend(task.matching_definition(name, registry.local_config()));
         }
         comparison
     }

@@ -3,11 +3,8 @@
 //! These runs are stored separately from the task's events. They do not affect its status or inputs, and must not evict
 //! the event of its last apply.
 
-use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-use super::{TERRAFORM_RUNS, legacy};
-use crate::cluster::{ClusterVersion, Feature};
 use crate::task::report::RunEvent;
 
 /// Maximum number of runs retained per task.
@@ -36,14 +33,5 @@ impl TerraformRuns {
     /// Returns the runs as events.
     pub fn events(&self) -> impl Iterator<Item = RunEvent> {
         self.0.iter().cloned()
-    }
-
-    /// Returns the write that persists the runs.
-    pub fn entry(&self, task: &str, version: &ClusterVersion) -> Entry {
-        if version.allows(Feature::ExtensibleRecords) {
-            TERRAFORM_RUNS.put(task, self)
-        } else {
-            legacy::history::terraform_runs_entry(task, self)
-        }
     }
 }

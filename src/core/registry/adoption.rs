@@ -47,8 +47,6 @@ pub(super) enum Event<'a> {
     Removed(Files),
     /// An operator submitted a revision that is newer than the leader's files.
     Superseded,
-    /// A previous leader's definition replaced the one from this leader's local files.
-    DefinitionCorrected,
     /// All earlier reports are discarded, and every agent is assumed to have the leader's files.
     Reset,
     /// The voters may have changed, and the files of each one are known.
@@ -92,16 +90,6 @@ impl Adoption {
                 pending_changes.set_in_effect(files);
             }
             Event::Superseded => pending_changes.supersede(context.local_file_hashes(), agents),
-            Event::DefinitionCorrected => {
-                pending_changes.record_files(
-                    task,
-                    &agents.leader,
-                    context.local_file_hashes(),
-                    ReporterRole::NewMachine,
-                    false,
-                    agents,
-                );
-            }
             Event::Reset => pending_changes.assume_all_have(context.local_file_hashes()),
             Event::VotersReported => pending_changes.promote_shared_override(task, agents),
             Event::Decided => pending_changes.update_agreed_files(agents),

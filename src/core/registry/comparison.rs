@@ -53,13 +53,10 @@ impl TaskRegistry {
         let mut report = FilesReport { agent: agent_name.to_owned(), ..FilesReport::default() };
         for name in self.names() {
             let task = self.entry(&name);
-            let mut files = self.local_config.files(&name, &task);
+            let files = self.local_config.files(&name, &task);
             if self.local_config.scan_needing_reload(&name, &task).is_some() {
-                report.unloaded.insert(name.clone());
-                // A leader on release 0.3 ignores `unloaded`, so repeat the last report.
-                files.clone_from(task.record.pending_changes.files_of(agent_name));
-            }
-            if files != Files::default() {
+                report.unloaded.insert(name);
+            } else if files != Files::default() {
                 report.tasks.insert(name, files);
             }
         }

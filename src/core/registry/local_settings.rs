@@ -160,8 +160,7 @@ pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
 }
 
 /// Returns the definition that a run uses to call this module, and the module source relocated to the task's local
-/// path. A leader on release 0.2 starts a run with its configured variables, and passes the revision's variables in
-/// `content`.
+/// path. The variables in `content` replace those of `spec`.
 pub fn pin_to_snapshot(
     spec: &TaskSpec,
     module: &ModuleSnapshot,
@@ -177,7 +176,7 @@ pub fn pin_to_snapshot(
 }
 
 /// Replaces the source of the module, and the variables that are not sensitive.
-pub(crate) fn set_source(spec: &mut TaskSpec, source: &ModuleDefinition, variables: Option<&BTreeMap<String, String>>) {
+pub(super) fn set_source(spec: &mut TaskSpec, source: &ModuleDefinition, variables: Option<&BTreeMap<String, String>>) {
     let Work::Terraform(work) = &mut spec.work else { return };
     work.module.clone_from(&source.module);
     work.version.clone_from(&source.version);

@@ -215,23 +215,7 @@ impl<'a> Reconciler<'a> {
         if !was_settled {
             self.handle_event(name, Event::Decided);
         }
-        self.drop_unreadable_revisions(name);
         decision
-    }
-
-    /// Drops the replaced revisions that never ran because they need a higher cluster version. They come from release
-    /// 0.5.0, or from before the cluster stored definitions.
-    fn drop_unreadable_revisions(&mut self, name: &TaskName) {
-        let task = self.registry.entry(name);
-        for revision in task.revisions.iter().rev().skip(1) {
-            let number = revision.number;
-            if number != task.record.current && !task.has_succeeded(number) && !self.leader.may_store(&revision.spec) {
-                self.registry.edit(name, self.leader.origin.at, |task| {
-                    task.revisions.retain(|it| it.number != number);
-                    task.record.outcomes.remove(&number);
-                });
-            }
-        }
     }
 
     /// Updates the registry if the decision is that files take effect.

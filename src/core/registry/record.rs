@@ -43,11 +43,11 @@ pub struct TaskRecord {
     /// Whether the task does not exist. The record is retained so that unchanged files do not recreate it.
     #[serde(default)]
     pub deleted: bool,
-    /// The last change at run time. Older agents ignore it.
+    /// The last change at run time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "changed")]
     pub last_change: Option<RuntimeChange>,
-    /// The module source of a file-defined task; empty for a command. Older agents omit it.
+    /// The module source of a file-defined task; empty for a command. Earlier releases omitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub module: Option<String>,
     /// The ID that distinguishes this task from others that had the same name.
@@ -206,14 +206,6 @@ impl TaskRecord {
     /// Whether the recorded schedule is the one in this definition.
     pub(super) fn matches_schedule(&self, spec: &TaskSpec) -> bool {
         StoredSchedule::from_spec(spec, self.schedule.as_ref().map_or(0, |schedule| schedule.since)) == self.schedule
-    }
-
-    /// Returns the definition hash of a file-defined task.
-    pub(crate) fn files_hash(&self) -> Option<&Hash> {
-        match &self.origin {
-            TaskOrigin::Files { hash, .. } => Some(hash),
-            TaskOrigin::Api { .. } => None,
-        }
     }
 
     /// Returns the task's position among API-created tasks.

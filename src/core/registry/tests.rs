@@ -327,7 +327,7 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
     let values = [("task/m".to_owned(), record), ("revision/m".to_owned(), serde_json::to_vec(&old).unwrap())];
     let mut stored = StoredTasks::read(&values.into(), &mut BTreeMap::new());
     let registry = TaskRegistry::new(LocalConfig::new(vec![own], LocalSettings::default()), Rules::default());
-    let partial = stored.legacy_tasks.get_mut("m").unwrap();
+    let partial = stored.local_tasks.get_mut("m").unwrap();
     assert!(partial.is_missing_variables("m", registry.local_config()));
     partial.set_content(
         &quorate_proto::codec::encode(&RevisionContent { variables, ..RevisionContent::default() }).unwrap(),

@@ -31,8 +31,6 @@ pub struct Leadership {
     pub cluster: ClusterId,
     /// The first epoch after the last snapshot restore. Runs from lower epochs predate the restore.
     pub restore_epoch: Epoch,
-    /// Whether the cluster version allows an index with [`Orphans`](super::Orphans).
-    pub supports_orphans: bool,
 }
 
 /// The sender of a state request.

@@ -396,8 +396,7 @@ impl RequestContext<'_> {
         let version = self.index.version(None);
         let current = version.map(|it| verify_content(it.number, it.hash, current)).transpose()?.unwrap_or_default();
         if let Err(response) = self.check_no_data_loss(unsaved_record, &metadata, &bytes, &current) {
-            let orphans = self.leadership.supports_orphans.then(|| Orphans::find(&bytes, &current)).flatten();
-            let Some(orphans) = orphans else { return Err(response) };
+            let Some(orphans) = Orphans::find(&bytes, &current) else { return Err(response) };
             self.index.record_orphans(unsaved_record, orphans);
             return Ok(StateDecision { response, ..self.write_index()? });
         }

@@ -18,8 +18,7 @@ pub const INDEX_PREFIX: &str = "state/";
 pub const CONTENT_PREFIX: &str = "state-content/";
 /// The index format version. An index in an unknown format is never modified.
 const FORMAT: u8 = 1;
-/// The high bit indicates that [`StateIndex::orphans`] follows. Set only if there are orphans, from cluster version 8
-/// on.
+/// The high bit indicates that [`StateIndex::orphans`] follows. Set only if there are orphans.
 const FORMAT_WITH_ORPHANS: u8 = FORMAT | 0x80;
 
 /// Returns the register key of a task's state index.

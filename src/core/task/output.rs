@@ -112,7 +112,7 @@ pub struct StartAttempt {
     pub tickets: Vec<u64>,
 }
 
-/// The decisions that the leader leaves to a run's executor. Executors on older releases ignore them.
+/// The decisions that the leader leaves to a run's executor.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct ExecutorOptions {

@@ -24,7 +24,7 @@ use super::{
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::TaskSpec;
-use crate::definition::spec::{Condition, Retry, Services};
+use crate::definition::spec::Retry;
 use crate::rollout::{RolloutBlocks, Targets, WaitingSince};
 
 /// Settings of the scheduler.
@@ -67,21 +67,7 @@ pub(super) struct Scheduler {
 
 /// Returns the features that an agent must support to read and run this definition.
 pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
-    let features = [
-        (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
-        (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
-        (spec.run.review.is_on(), Feature::Approval),
-        (spec.condition.has_multiple_blocks(), Feature::RepeatedConditions),
-        (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
-        (spec.inventory_queries().next().is_some(), Feature::Inventory),
-        (spec.repeats(), Feature::Repeats),
-        (spec.run.lists_changes, Feature::InstanceChanges),
-        (spec.services().any(Services::has_weights), Feature::Weights),
-        (spec.run.skips_refresh, Feature::SkippedRefresh),
-        (spec.run.keeps_instances, Feature::KeptInstances),
-        (spec.run.rollout.order_only, Feature::OrderOnly),
-    ];
-    features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
+    spec.run.rollout.order_only.then_some(Feature::OrderOnly).into_iter()
 }
 
 impl Scheduler {
@@ -106,10 +92,7 @@ impl Scheduler {
 
     /// Checks that the cluster version allows the runs of this task.
     pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), VersionTooOld> {
-        let needs_delegation = self.assigner.as_ref().is_some_and(|it| !it.may_run_locally(&spec.run.run_on));
-        definition_features(spec)
-            .chain(needs_delegation.then_some(Feature::Delegation))
-            .try_for_each(|feature| self.version.require(feature))
+        definition_features(spec).try_for_each(|feature| self.version.require(feature))
     }
 
     /// Returns the assigner, if delegation is enabled.
@@ -215,10 +198,7 @@ impl Scheduler {
         }
         let is_module_plan =
             one_off.kind == RunKind::Inspect && one_off.manual.is_none() && one_off.spec.module().is_some();
-        one_off.kind.applies()
-            || is_module_plan
-                && self.version.allows(Feature::DelegatedInspection)
-                && !assigner.may_run_locally(&one_off.spec.run.run_on)
+        one_off.kind.applies() || is_module_plan && !assigner.may_run_locally(&one_off.spec.run.run_on)
     }
 
     /// Starts a task's next attempt with the latest inputs: a one-off run, a retry, or a new run for its trigger.

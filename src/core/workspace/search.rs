@@ -268,7 +268,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Lists a copied state in the record if an older agent would import it again.
+    /// Lists a copied state in the record, so that it is not imported again.
     fn record_import(&mut self, source: SearchLocation) {
         if let Ok(Some(StateOutline { version: Some(version), .. })) = self.read(source)
             && (self.inputs.run_backend.is_cluster() || source == SearchLocation::LegacyConsulPath)

@@ -37,7 +37,6 @@ pub struct ReencryptionReport {
 /// Re-encrypts all stored values to match the current keys, and logs the result. Retries rejected writes as long as
 /// this agent is the leader in `epoch`.
 pub async fn reencrypt_until_done(replica: Replica, epoch: Epoch) {
-    replica.at_rest.wait_for_version(epoch).await;
     loop {
         let report = replica.reencrypt(epoch).await;
         if report.written > 0 {

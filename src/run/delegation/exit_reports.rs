@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::{clock, runtime};
-use quorate_cluster::Feature;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::delegation::exits::{DetachedRun, ExitTracker, REPORT_INTERVAL};
 use quorate_core::state::{StateCall, StateCaller, StateRequest, StateService};
@@ -89,12 +88,6 @@ impl ExitReports {
         transport: &Transport,
         guardian: &Guardian,
     ) -> Vec<(TaskName, RunId)> {
-        let version = transport.views.borrow().members.iter().find(|it| it.id == *leader).and_then(|it| it.version);
-        // A leader on an older version waits for the lease release or the grace period, and then stops tracking the
-        // run.
-        if *leader != transport.me && version.is_some_and(|version| version < Feature::ExitReports.since()) {
-            return lock(&self.exits).acknowledge(runs);
-        }
         let call = Call::Detached { agent: transport.me.clone(), runs: runs.to_vec() };
         let Some(Reply::Kill(stale_runs)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else {
             return Vec::new();

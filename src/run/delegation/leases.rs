@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_cluster::Lease;
 use quorate_cluster::member::MemberState;
-use quorate_cluster::{Feature, Lease};
 use quorate_core::coordinator::Plan;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
 use quorate_core::delegation::{DelegatedRuns, DelegationRules, DelegationTiming, LeaderResponse};
@@ -193,28 +193,27 @@ impl DelegatedLeases {
     /// Reports an attempt's resource changes to the leader. Not retried, because they could be counted twice.
     pub(crate) async fn report_changes(&self, run: RunId, changes: ResourceChanges) {
         let call = Call::Changes { from: self.executor_process(), run, changes };
-        self.report_once(run, call, Feature::ResourceChanges).await;
+        self.report_once(run, call).await;
     }
 
     /// Reports the listening processes that an attempt left behind to the leader.
     pub(crate) async fn report_killed_listeners(&self, run: RunId, listeners: Vec<String>) {
         let call = Call::KilledListeners { from: self.executor_process(), run, listeners };
-        self.report_once(run, call, Feature::KilledListeners).await;
+        self.report_once(run, call).await;
     }
 
     /// Reports the resources that a successful apply left in the state to the leader.
     pub(crate) async fn report_applied_resources(&self, run: RunId, resources: Vec<ResourceId>) {
         let call = Call::AppliedResources { from: self.executor_process(), run, resources };
-        self.report_once(run, call, Feature::AppliedResources).await;
+        self.report_once(run, call).await;
     }
 
-    /// Sends a detail of the run's result, unless the leader may predate `feature`.
-    async fn report_once(&self, run: RunId, call: Call, feature: Feature) {
-        let is_supported = self.transport.views.borrow().version.allows(feature);
-        if !self.contains(run) {
-            self.transport.call_local(call).await;
-        } else if is_supported {
+    /// Sends a detail of the run's result.
+    async fn report_once(&self, run: RunId, call: Call) {
+        if self.contains(run) {
             self.send_call(run, &call, CHANGES_TIMEOUT).await;
+        } else {
+            self.transport.call_local(call).await;
         }
     }
 
@@ -257,13 +256,8 @@ impl DelegatedLeases {
         }
     }
 
-    /// Queries which revision a run should use. Leaders on older releases do not support this request.
+    /// Queries which revision a run should use.
     pub(crate) async fn request_revision(&self, run: RunId, picks_up_edits: bool) -> Option<Reply> {
-        let view = self.transport.views.borrow().clone();
-        let leader = self.granting_leader(run).and_then(|id| view.members.iter().find(|member| member.id == id));
-        if leader.and_then(|it| it.version).is_some_and(|version| version < Feature::Revisions.since()) {
-            return Some(Reply::Done);
-        }
         self.call_with_retries(run, &Call::Revision { from: self.executor_process(), run, picks_up_edits }).await
     }
 

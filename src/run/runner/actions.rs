@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
-use quorate_cluster::Feature;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::plan::actions::Invocation;
@@ -122,7 +121,7 @@ impl ActionTracker<'_> {
             action.address,
             if resources.is_empty() { "a resource" } else { &resources }
         ));
-        if run.start.workspace.is_some() && guard.service.allows(Feature::ActionHolds) {
+        if run.start.workspace.is_some() {
             guard.hold(Hold::new(&run.start.task, Reason::UnrepeatableAction, text.clone())).await;
         }
         AttemptError::Failed(text)

@@ -161,13 +161,11 @@ impl PlanReview<'_> {
             }
             match self.run.wait_for(self.service.upload(&file)).await? {
                 Ok(manifest) => return Ok(manifest.encode()),
-                // The cluster does not support parts, or has its own size limit.
-                Err(StateResponse::Invalid(_) | StateResponse::Unavailable(_))
-                    if file.len() + record_bytes <= UNSPLIT_MAX =>
-                {
+                // A cluster in `alive` mode stores no parts.
+                Err(StateResponse::Unavailable(_)) if file.len() + record_bytes <= UNSPLIT_MAX => {
                     return Ok(file);
                 }
-                Err(StateResponse::Invalid(_) | StateResponse::Unavailable(_)) => limit = UNSPLIT_MAX,
+                Err(StateResponse::Unavailable(_)) => limit = UNSPLIT_MAX,
                 Err(response) => {
                     return Err(AttemptError::Interrupted(format!("the plan could not be stored: {response}")));
                 }

@@ -7,11 +7,9 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_base::runtime::spawn_blocking;
 use quorate_core::records::STAGED;
-use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, Reassembler, compress};
 use quorate_core::state::{
     CONTENT_MAX, ContentError, StateCall, StateCaller, StateRequest, StateResponse, StateResponseFuture, StateService,
-    UNSPLIT_MAX,
 };
 use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
@@ -25,13 +23,11 @@ const STAGED_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Makes a call of any size through a service that only accepts small ones. Content larger than `download_max` is
 /// returned as its manifest.
-pub(super) async fn call(service: &dyn StateService, call: &StateCall, download_max: usize) -> StateResponse {
+pub async fn call(service: &dyn StateService, call: &StateCall, download_max: usize) -> StateResponse {
     let request = match call.request.content().filter(|content| content.len() > PLAIN_MAX) {
         None => call.request.clone(),
         Some(content) => match upload(service, content).await {
             Ok(manifest) => call.request.with_content(manifest.encode()),
-            // The leader or the cluster version does not support parts.
-            Err(StateResponse::Invalid(_)) if content.len() <= UNSPLIT_MAX => call.request.clone(),
             Err(rejection) => return rejection,
         },
     };
@@ -111,9 +107,6 @@ pub(super) struct PartStore<'a, R> {
 
 impl<R: Registers> PartStore<'_, R> {
     async fn put(&self, parts: PartSet, number: u16, bytes: Vec<u8>) -> Result<StateResponse, StateResponse> {
-        self.registers.require_multipart().map_err(|error| {
-            StateResponse::Invalid(format!("the limit is {}: {error}", mebibytes(UNSPLIT_MAX as u64)))
-        })?;
         if number == 0 {
             self.delete_abandoned().await?;
         }
@@ -176,7 +169,7 @@ impl<R: Registers> PartStore<'_, R> {
             let old_value = self.get(&entry.key).await.unwrap_or_default();
             gc_candidates.extend(old_value.as_deref().and_then(Manifest::decode).map(|manifest| manifest.parts));
             let Some(value) = &mut entry.value else { continue };
-            if value.len() > PLAIN_MAX && self.registers.require_multipart().is_ok() {
+            if value.len() > PLAIN_MAX {
                 let manifest =
                     if let Some(existing) = staged_manifest.filter(|it| it.hash == *blake3::hash(value).as_bytes()) {
                         existing

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_cluster::member::MemberState;
-use quorate_cluster::{Feature, Lease, View};
+use quorate_cluster::{Lease, View};
 use quorate_core::state::parts::Manifest;
 use quorate_core::state::{
     CONTENT_MAX, Leadership, StateCall, StateResponse, StateResponseFuture, StateService, UNSPLIT_MAX,
@@ -63,29 +63,16 @@ impl ClusterState {
             // The view is the first to show a loss of leadership, which can leave writes with an unknown outcome.
             let view = view_rx.borrow();
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
-            Some(Leadership {
-                leader: me.clone(),
-                epoch: lease.epoch(),
-                cluster,
-                restore_epoch: view.restore_epoch,
-                supports_orphans: view.version.allows(Feature::OrphanLists),
-            })
+            Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster, restore_epoch: view.restore_epoch })
         });
-        let handler = StateHandler::new(
-            LocalRegisters { replica, leadership, on_hold_change, on_state_replaced, views: views.clone() },
-            mode,
-        );
+        let handler =
+            StateHandler::new(LocalRegisters { replica, leadership, on_hold_change, on_state_replaced }, mode);
         Self { inner: SingleMessageService { handler, views, control } }
     }
 
     /// See [`StateHandler::check_readable`].
     pub(crate) async fn check_readable(&self, task: &str) -> Result<(), String> {
         self.inner.handler.check_readable(task).await
-    }
-
-    /// Whether the cluster version allows this feature.
-    pub(crate) fn allows(&self, feature: Feature) -> bool {
-        self.inner.views.borrow().version.allows(feature)
     }
 
     /// Handles another agent's request as the leader. With `may_forward`, a follower forwards it to its leader, which

@@ -62,8 +62,8 @@ impl ModuleUpload {
         let private_inodes = inodes(private_files.iter());
         let mut normalized_entries = entries.clone();
         normalized_entries.iter_mut().for_each(normalize_mode);
-        // Leaders compare this hash with those that earlier releases have sent.
-        let legacy_digest = Files::read(&tree, normalized_entries.clone(), &private_inodes).legacy_code_digest();
+        // Stored revisions have this hash, so it still covers backups and dotfiles.
+        let files_digest = Files::read(&tree, normalized_entries.clone(), &private_inodes).legacy_code_digest();
         let source = match directory.strip_prefix(root) {
             Ok(subdir) if root != directory => {
                 // A standalone module keeps its modes, because release 0.3 included them in revision hashes.
@@ -73,7 +73,7 @@ impl ModuleUpload {
             _ => source.to_owned(),
         };
         let files = Files::read(&tree, entries, &private_inodes);
-        let code_digest = Digest::of(&(legacy_digest, source.replacen(&*root.to_string_lossy(), "", 1)));
+        let code_digest = Digest::of(&(files_digest, source.replacen(&*root.to_string_lossy(), "", 1)));
         let mut warnings = missing_inputs(&files, &modules, is_needed)?;
         warnings.extend(files.secret_warnings(root));
         let archive = files.pack(&tree, FILES_SIZE_MAX)?;

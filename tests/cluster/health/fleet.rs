@@ -156,8 +156,8 @@ notify "{pager}" {{ on = ["member"] command = ["sh", "-c", "echo >> {root}/pages
         }
 
         let screen = output_of(site, agent, &["status"]);
-        let survives = ["survives no more", "survives 1 more"][*tolerance];
-        if !screen.contains(&format!("Health {status}"))
+        let survives = ["survives no failure", "survives 1 failure"][*tolerance];
+        if !screen.contains(&format!(" is {status}: "))
             || !screen.contains(survives)
             || screen.contains("no response from")
         {

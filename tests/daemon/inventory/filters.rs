@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use test_support::{Sandbox, free_port, stdout, until};
+use test_support::{Sandbox, stdout, until};
 
 use super::{CONFIG, prints, quorate, runs};
 
@@ -38,37 +38,6 @@ fn a_filter_keeps_a_canary_out_until_it_is_promoted() {
     let input: Value = serde_json::from_slice(&fs::read(sandbox.path("api-input")).unwrap()).unwrap();
     assert_eq!(input["services"].as_object().unwrap().keys().collect::<Vec<_>>(), ["c"]);
     assert_eq!(input["services"]["c"]["status"], "critical");
-}
-
-#[test]
-fn a_pinned_cluster_stores_no_filter_and_applies_it_once_the_pin_is_removed() {
-    let filtered = config("canary not in Service.Tags");
-    let pinned = |config: &str, version: u8| {
-        let gossip = format!(r#"gossip {{ bind = "127.0.0.1:{}" profile = "calm" }}"#, free_port());
-        format!("{config}high_availability {{ cluster {{ version = {version} {gossip} }} }}")
-    };
-    for first_version in [6, 7] {
-        let sandbox = Sandbox::new();
-        prints(&sandbox, &instances("stable", "canary"));
-        let agent = sandbox.start(&pinned(CONFIG, first_version));
-        until("the task exists", || quorate(&sandbox, &agent, &["task", "show", "t"]).status.success());
-        agent.stop();
-
-        let agent = sandbox.start(&pinned(&filtered, 7));
-        until("the task waits", || {
-            let body = agent.get("/v1/cluster/tasks").map_or(Value::Null, |it| it.json::<Value>());
-            body["tasks"][0]["obstacles"][0]["name"]
-                == if first_version == 6 { "cluster-version" } else { "files-wait" }
-        });
-        agent.stop();
-        let files = fs::read_dir(sandbox.path("quorate-data")).unwrap();
-        let bytes: Vec<u8> = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap_or_default()).collect();
-        let stored = String::from_utf8_lossy(&bytes);
-        assert!(stored.contains(r#""origin""#) && !stored.contains("canary not in"), "from version {first_version}");
-
-        let _agent = sandbox.start(&pinned(&filtered, 8));
-        until("the filter takes effect", || runs(&sandbox).last() == Some(&1));
-    }
 }
 
 #[test]

@@ -48,13 +48,7 @@ impl World {
         let process = self.process(life)?;
         let (lease, view) = (process.lease.filter(|lease| lease.is_live(Duration::ZERO, now))?, process.cluster.view());
         let leader = view.leader.clone().filter(|leader| *leader == view.observer)?;
-        Some(Leadership {
-            leader,
-            epoch: lease.epoch(),
-            cluster: view.cluster?,
-            restore_epoch: view.restore_epoch,
-            supports_orphans: true,
-        })
+        Some(Leadership { leader, epoch: lease.epoch(), cluster: view.cluster?, restore_epoch: view.restore_epoch })
     }
 
     fn is_active_request(&mut self, active: &ActiveRequest) -> bool {

@@ -52,7 +52,9 @@ fn versions(machines: &Machines) -> Vec<u8> {
 
 /// Gives a machine this value of the version register, as an earlier release left it.
 fn store(machine: &mut Leadership, value: Vec<u8>) {
-    let (key, version) = (VERSION_KEY.to_owned(), WriteVersion { epoch: Epoch(0), seq: Seq(2) });
+    // A higher version was written later.
+    let seq = Seq(2 + u64::from(value.first().copied().unwrap_or(0)));
+    let (key, version) = (VERSION_KEY.to_owned(), WriteVersion { epoch: Epoch(0), seq });
     machine.node.acceptor.apply(&[crate::durable::Change::Register { key, version, value: Some(Value::from(value)) }]);
 }
 

@@ -47,8 +47,7 @@ const DUPLICATE_ALARM: &str = "duplicate:";
 /// The version of the initial voter set, which is below every epoch and identical on every initial voter.
 const BOOTSTRAP_VERSION: WriteVersion = WriteVersion { epoch: Epoch(0), seq: Seq(1) };
 
-/// The seed hash suffix that requests a paused cluster. An older agent sees a different hash and does not bootstrap
-/// with the sender, which is intended because it cannot pause.
+/// The seed hash suffix that requests a paused cluster.
 const PAUSED_SUFFIX: &[u8; 6] = b"paused";
 
 fn with_paused_suffix(mut seeds_hash: [u8; 16]) -> [u8; 16] {

@@ -42,7 +42,7 @@ pub(crate) fn serve_queued(cx: &mut Context<'_>) {
         if !keeps_retries(&queued.request) {
             cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
         }
-        if !speculation::is_requested(&queued.request, cx.state) {
+        if !speculation::is_requested(&queued.request) {
             cx.state.tasks.requests().interrupt_drift_check(&queued.task);
         }
         if can_start(&queued, cx) {
@@ -57,7 +57,7 @@ pub(crate) fn serve_queued(cx: &mut Context<'_>) {
 
 /// Whether a queued deployment can start its plan now.
 fn can_start(queued: &QueuedRequest, cx: &Context<'_>) -> bool {
-    if speculation::is_requested(&queued.request, cx.state) {
+    if speculation::is_requested(&queued.request) {
         speculation::unused_plan_name(&queued.task, cx).is_some()
     } else {
         !cx.state.tasks.view().has_run(&queued.task)

@@ -14,7 +14,6 @@ use chrono::{DateTime, Utc};
 
 pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use crate::access::Caller;
-use crate::cluster::Feature;
 use crate::coordinator::requests::callers::{RequestProgress, start_one_off, store_request};
 use crate::coordinator::requests::context::Context;
 use crate::coordinator::requests::speculation;
@@ -59,7 +58,7 @@ pub(crate) fn plan(
         check_definition(&submission.spec, cx)?;
         DeploymentStep::Review { may_defer }
     };
-    if speculation::is_speculative(options, cx.state) {
+    if speculation::is_speculative(options) {
         return speculation::start(submission, step, cx);
     }
     start_step(submission, step, cx)
@@ -167,8 +166,6 @@ fn build_submission(
     if definitions::uses_local_config(state) {
         return Err(ChangeError::Invalid("the cluster does not store revisions in `alive` mode".to_owned()));
     }
-    let feature = if is_upgrade { Feature::Revisions } else { Feature::FullRevisions };
-    state.view.version.require(feature).map_err(|error| ChangeError::Conflict(error.to_string()))?;
     if let Source::Uploaded { spec, .. } = &mut source
         && options.batch.is_some_and(|member| member.provides_outputs)
     {

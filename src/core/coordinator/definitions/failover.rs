@@ -4,19 +4,20 @@
 //! |---|---|---|
 //! | normal | the revision, and the files that each agent had | they take effect if they changed |
 //! | restore | the revision, but not whether the files are newer | if they differ, an operator decides |
-//! | migration | the parts that an earlier release stored | they supply the missing parts ([`migration`]) |
+//! | migration | only a hash of the definition | they supply the definition; if they differ, an operator decides |
 
 use tracing::{error, warn};
 
 use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
-    adopt_shared_overrides, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process,
-    migration, revisions, store_reporters, uses_local_config,
+    adopt_shared_overrides, agents, apply_registry_changes, leader_info, local_process, revisions, store_reporters,
+    uses_local_config,
 };
 use crate::coordinator::leadership_term::recovery::Recovery;
 use crate::coordinator::runs::Runs;
 use crate::coordinator::state::State;
 use crate::coordinator::state::leader_state::Definitions;
+use crate::records::REVISION_CONTENT;
 use crate::records::tasks::StoredTasks;
 use crate::registry::{Adoption, LeaderInfo, ModuleScans, ReporterRole, Reporters, TaskRegistry};
 use crate::rules::Rule;
@@ -27,8 +28,8 @@ struct FailoverContext {
     leader: LeaderInfo,
     /// The stored tasks, before the leader's configuration is applied.
     stored_registry: TaskRegistry,
-    /// Whether no leader has reconciled its configuration with the tasks yet, because the cluster is new or below
-    /// version 7.
+    /// Whether no leader has reconciled its configuration with the tasks yet, because the cluster is new or stored no
+    /// revisions.
     is_first_reconcile: bool,
 }
 
@@ -52,24 +53,22 @@ pub(in crate::coordinator) fn fail_over(mut stored: StoredTasks, module_scans: M
     let agents = agents(&state.view);
     let (instance, generation) = local_process(&state.view);
     let role = reporters.record(&agents.leader, &instance, generation, &agents);
-    let stores_full_revisions = !is_first_reconcile || allows_full_revisions(state);
     state.term.definitions = Definitions {
         agents,
         reporters,
-        stores_full_revisions,
         cluster_version: state.view.version.number,
-        legacy_tasks: stored.legacy_tasks,
+        local_tasks: stored.local_tasks,
         ..Definitions::default()
     };
-    migration::mark_missing_variables(state);
+    mark_missing_variables(state);
 
     let failover =
         FailoverContext { leader: leader_info(state), stored_registry: state.registry.clone(), is_first_reconcile };
     for name in failover.stored_registry.names() {
         if is_restored {
             failover.recover_restored_task(&name, state);
-        } else if state.term.definitions.legacy_tasks.contains_key(&name) {
-            failover.recover_legacy_task(&name, state);
+        } else if state.term.definitions.local_tasks.contains_key(&name) {
+            failover.recover_local_task(&name, state);
         } else {
             failover.recover_stored_task(&name, role, state);
         }
@@ -92,6 +91,15 @@ pub(in crate::coordinator) fn finish_failover(runs: &mut Runs, recovery: &Recove
     for name in state.registry.names() {
         update_obstacles(&name, state);
         refresh_hold_command(&name, state);
+    }
+}
+
+/// Marks a task as undecodable if its variables are neither in this agent's configuration nor in a readable register.
+fn mark_missing_variables(state: &mut State) {
+    let local_tasks = state.term.definitions.local_tasks.iter();
+    let missing = local_tasks.filter(|(name, task)| task.is_missing_variables(name, state.registry.local_config()));
+    for name in missing.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        state.term.entry(&name).undecodable_key = Some(REVISION_CONTENT.register.key(&name));
     }
 }
 
@@ -127,27 +135,30 @@ impl FailoverContext {
         } else if !is_in_snapshot && has_module && state.settings.stores_terraform_state {
             let reason = "define this task but the snapshot does not, so a run may create duplicate resources";
             hold_for_config_conflict(name, reason, state);
-        } else {
-            migration::check_condition(name, &self.stored_registry, state);
         }
-        if state.term.definitions.legacy_tasks.contains_key(name) {
+        if state.term.definitions.local_tasks.contains_key(name) {
             state.registry.mark_changed(name);
         }
     }
 
-    /// Recovers a task that is stored in the format used before cluster version 7, preserving what it last ran with.
-    fn recover_legacy_task(&self, name: &TaskName, state: &mut State) {
+    /// Recovers a task that is stored without its definition. Places a hold if it last ran with other files than the
+    /// leader's.
+    fn recover_local_task(&self, name: &TaskName, state: &mut State) {
         self.create_if_unknown(name, state);
         // With a single agent, the files can only differ because an operator changed them.
-        let has_peers = self.leader.agents.all.len() > 1;
-        if has_peers && migration::has_outdated_files(name, &self.stored_registry, state) {
+        let may_be_outdated =
+            self.leader.stores_modules && self.leader.agents.all.len() > 1 && state.registry.has(name);
+        let files_differ = may_be_outdated
+            && (state.term.definitions.local_tasks[name].had_other_definition(name, state.registry.local_config())
+                || !Adoption::has_current_files(&state.registry, name));
+        if files_differ {
             state.reconciler(&self.leader).assume_all_have_local_config(name);
         }
         self.report_local_config(name, ReporterRole::NewMachine, state);
-        if has_peers && !uses_local_config(state) {
-            migration::check_definition(name, state);
+        if files_differ {
+            let reason = "differ from those that the task last ran with, and it is unknown which are newer";
+            hold_for_config_conflict(name, reason, state);
         }
-        migration::check_condition(name, &self.stored_registry, state);
         state.registry.mark_changed(name);
     }
 
@@ -177,8 +188,7 @@ impl FailoverContext {
         let removed = self.stored_registry.stored_tasks().keys().filter(|name| !state.registry.has(name));
         specs.extend(removed.filter_map(|name| self.stored_registry.task(name)));
         for name in previous_registry.stored_tasks().keys() {
-            let is_recreated =
-                state.term.definitions.stores_full_revisions && previous_registry.id(name) != state.registry.id(name);
+            let is_recreated = self.leader.stores_modules && previous_registry.id(name) != state.registry.id(name);
             if is_recreated {
                 state.tasks.definitions().remove(name, state.time.moment());
             }

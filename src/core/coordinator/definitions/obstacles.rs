@@ -2,7 +2,7 @@
 
 use chrono::DateTime;
 
-use super::{desired, migration};
+use super::desired;
 use crate::coordinator::state::State;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
@@ -67,7 +67,7 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {
-        return migration::obstacle(name, state);
+        return None;
     };
     Some(ObstacleKind::RevisionUnusable.cleared_by(RELOAD_COMMAND, message))
 }

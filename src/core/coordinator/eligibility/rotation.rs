@@ -11,7 +11,7 @@ use quorate_proto::MemberId;
 
 use super::{EligibilityDecision, EligibilityReport, STABILIZATION_PERIOD};
 use crate::cluster::View;
-use crate::records::{RESIGNATIONS, Resignations};
+use crate::records::Resignations;
 
 /// A leader that fails before it has been healthy for this long probably inherited the fault with the leadership.
 const FAULT_ONSET_WINDOW: Duration = Duration::from_secs(20);
@@ -88,11 +88,10 @@ impl Rotation {
             && self.own_report.tasks_to_avoid().len() <= record.blocked_tasks
     }
 
-    /// Records this leader's resignation, if the cluster version supports it.
+    /// Records this leader's resignation.
     pub(super) fn resign(&mut self, view: &View) -> Option<EligibilityDecision> {
         let local_id = &view.observer;
-        let generation =
-            generation_of(local_id, view).filter(|_| view.version.number >= RESIGNATIONS.register.version)?;
+        let generation = generation_of(local_id, view)?;
         let record = self.resignations.entry(local_id.clone()).or_default();
         record.generation = generation;
         record.count = record.count.saturating_add(1);

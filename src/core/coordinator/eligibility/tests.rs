@@ -97,15 +97,6 @@ fn transfer_to_a_lower_id_waits_until_it_is_known_to_be_eligible() {
 }
 
 #[test]
-fn no_voter_is_flagged_ineligible_at_an_older_cluster_version() {
-    let mut leader = Leader::new("a2");
-    leader.view.version.number = Feature::Eligibility.since() - 1;
-    leader.abilities.restore([id("a3")].into());
-    assert_eq!(leader.hear([Unknown, Ineligible, Eligible], 60), [MarkEligible(id("a3"))]);
-    assert!(!leader.abilities.may_be_ineligible(&id("a1"), &leader.view));
-}
-
-#[test]
 fn the_ineligible_flag_persists_while_a_voter_is_down_and_clears_on_demotion() {
     let mut leader = Leader::new("a1");
     assert_eq!(leader.hear([Eligible, Ineligible, Eligible], 12), [MarkIneligible(id("a2"))]);

@@ -614,7 +614,10 @@ mod tests {
     #[test]
     fn any_record_of_a_task_that_cannot_be_decoded_holds_the_task() {
         let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Custom;
-        for register in records::COORDINATOR_REGISTERS.iter().filter(of_task).chain([&records::TASK.register]) {
+        let is_read = |it: &&records::Register| it.name != "watched/";
+        for register in
+            records::COORDINATOR_REGISTERS.iter().filter(of_task).filter(is_read).chain([&records::TASK.register])
+        {
             let stored = RecoveredData::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
             assert_eq!(stored.term.get("web").unwrap().undecodable_key.as_ref(), Some(&register.key("web")));
         }

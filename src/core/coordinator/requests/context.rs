@@ -62,7 +62,7 @@ impl<'a> Context<'a> {
     pub(crate) fn check_can_create(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
         state.check_decodable(&spec.name)?;
-        state.check_storable(spec)?;
+        state.check_version(spec)?;
         rollout::check_definition(spec, state)?;
         if state.tasks.view().removed_specs().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));

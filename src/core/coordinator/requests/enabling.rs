@@ -61,7 +61,7 @@ pub(super) fn handle_enabled(task: &TaskName, run: RunId, requested_by: String, 
     }
     // For the first-run check, a real apply of this module is better, because its resources are known.
     if let Some(module) = module.filter(|it| previous_module != Some(*it)) {
-        let last_apply = Some(LastApply::new(run, module, inputs, None));
-        state.recorder.write(records::applied::last_apply_entry(task, last_apply.as_ref(), &state.view.version));
+        let last_apply = LastApply::new(run, module, inputs, None);
+        state.recorder.write([records::applied::last_apply_entry(task, Some(&last_apply))]);
     }
 }

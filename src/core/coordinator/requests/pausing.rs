@@ -10,7 +10,6 @@ use chrono::{DateTime, TimeDelta};
 use tracing::{info, warn};
 
 use crate::access::Caller;
-use crate::cluster::Feature;
 use crate::coordinator::ChangeError;
 use crate::coordinator::state::State;
 use crate::records::{PAUSE, Pause, RESUMED, TASK, Values};
@@ -68,7 +67,6 @@ pub(super) fn pause(
     duration: Option<Duration>,
     state: &mut State,
 ) -> Result<(), ChangeError> {
-    state.view.version.require(Feature::Pause).map_err(|error| ChangeError::Conflict(error.to_string()))?;
     let now = state.time.wall.to_utc();
     let expiry_after = |duration| now.checked_add_signed(TimeDelta::from_std(duration).ok()?);
     let too_long = || ChangeError::Invalid("the pause is too long: omit the duration".to_owned());

@@ -3,7 +3,6 @@
 
 use super::callers::{RequestProgress, start_one_off_in};
 use super::context::Context;
-use crate::cluster::Feature;
 use crate::coordinator::state::State;
 use crate::coordinator::state::pending_requests::{DeploymentStep, OneOffPurpose};
 use crate::coordinator::{ChangeError, DeployOptions, Request};
@@ -11,17 +10,16 @@ use crate::registry::Submission;
 use crate::task::TaskName;
 use crate::task::speculative::speculative_names;
 
-/// Whether a plan with these options is speculative. In a cluster with older agents, it runs as the task itself and
-/// cannot overlap the task's runs.
-pub(crate) fn is_speculative(options: &DeployOptions, state: &State) -> bool {
-    options.speculative && !options.auto_approve && state.view.version.allows(Feature::SpeculativePlans)
+/// Whether a plan with these options is speculative.
+pub(crate) fn is_speculative(options: &DeployOptions) -> bool {
+    options.speculative && !options.auto_approve
 }
 
 /// Whether this request gets a speculative plan.
-pub(crate) fn is_requested(request: &Request, state: &State) -> bool {
+pub(crate) fn is_requested(request: &Request) -> bool {
     match request {
-        Request::Forced(request) => is_requested(request, state),
-        Request::PlanRevision { options, .. } => is_speculative(options, state),
+        Request::Forced(request) => is_requested(request),
+        Request::PlanRevision { options, .. } => is_speculative(options),
         _ => false,
     }
 }

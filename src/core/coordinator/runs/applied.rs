@@ -55,7 +55,7 @@ pub(crate) fn record_start(start: &StartAttempt, state: &mut State) {
 /// Stores the inputs and resources of an apply that has just succeeded, for the first run on another agent.
 pub(super) fn record_success(task: &TaskName, resources: Option<&[ResourceId]>, state: &mut State) {
     if let Some(history) = state.tasks.view().history(task) {
-        state.recorder.write(records::applied::full_inputs_entry(task, history, resources, &state.view.version));
+        state.recorder.write(records::applied::full_inputs_entry(task, history, resources));
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn record_history(task: &TaskName, state: &mut State) {
         return;
     }
     let written_history = &mut state.term.entry(task).written_history;
-    state.recorder.write(records::history::entries(task, history, written_history, &state.view.version));
+    state.recorder.write(records::history::entries(task, history, written_history));
     state.events.record_history(task, history);
     if history.latest_run_applied() {
         set_inherited_baseline(task, None, state);
@@ -120,7 +120,7 @@ pub(crate) fn assume_state_edited(task: &TaskName, state: &mut State) {
 pub(crate) fn delete_inputs_if_module_changed(task: &TaskName, old_task: &Task, new_task: &Task, state: &mut State) {
     let revisions = old_task.current().zip(new_task.current());
     if revisions.is_some_and(|(old, new)| old.number != new.number && old.id() != new.id()) {
-        state.recorder.write(records::applied::delete_full_inputs(task, &state.view.version));
+        state.recorder.write([records::LAST_APPLY.delete(task)]);
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_proto::MemberId;
 use tracing::{info, warn};
 
 use super::applied;
-use crate::cluster::{Feature, RunSuccess};
+use crate::cluster::RunSuccess;
 use crate::coordinator::leadership_term::recovery::Recovery;
 use crate::coordinator::state::State;
 use crate::coordinator::state::recorder::DeferredAction;
@@ -30,7 +30,7 @@ pub(crate) fn assume_exited(task: &TaskName, entry: &JournalEntry, state: &mut S
         changes_resources: entry.changes_resources(),
     };
     if state.tasks.histories().assume_exited(task, run) {
-        store(task, state);
+        applied::record_sync(task, state);
     }
 }
 
@@ -106,13 +106,7 @@ fn handle_late_exit(
     } else {
         info!(task = task.as_str(), %run, member = %agent, "confirmed the exit of a run that was assumed to have exited; it was not stale");
     }
-    store(task, state);
-}
-
-fn store(task: &TaskName, state: &mut State) {
-    if state.view.version.allows(Feature::ExtensibleRecords) {
-        applied::record_sync(task, state);
-    }
+    applied::record_sync(task, state);
 }
 
 /// After a successful apply, converts the unsaved-state holds that were reported during it into lost-apply warnings.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use tracing::info;
 
-use crate::cluster::Feature;
 use crate::coordinator::ChangeError;
 use crate::coordinator::definitions::deployments;
 use crate::coordinator::state::State;
@@ -62,11 +61,10 @@ pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> PlanBasi
     PlanBasis { plan: run, review: spec.run.review.clone(), inputs, data, revision: None, is_state_replaced: false }
 }
 
-/// Returns the short digest of the revision that a run uses or would use. Digests change on upgrade to cluster version
-/// 7.
+/// Returns the short digest of the revision that a run uses or would use.
 pub(crate) fn revision_digest(task: &TaskName, run: RunId, state: &State) -> Option<String> {
     let revision = state.term.revisions.for_run(run).or_else(|| state.registry.revision(task))?;
-    state.view.version.allows(Feature::ExtensibleRecords).then(|| revision.digest().short().into())
+    Some(revision.digest().short().into())
 }
 
 /// Returns a placeholder with unknown inputs and revision, for a run that a previous leader started.

@@ -18,9 +18,9 @@ use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::PersistedHistory;
 use crate::records::plans::{self, PlanBasis, PlanView};
-use crate::records::tasks::{DefinitionMatch, LegacyTask};
+use crate::records::tasks::LocalTask;
 use crate::records::{self, Pause, Rename, TerraformRuns, Undecodable, Values};
-use crate::registry::{Agents, FilesReport, Hash, Reporters, Submission, TaskId, TaskRevision};
+use crate::registry::{Agents, FilesReport, Reporters, Submission, TaskId, TaskRevision};
 use crate::revision::{DeploymentRunKind, ReviewedPlan, RevisionId};
 use crate::task::{RunId, RunKind, SavedHistory, TaskName};
 use crate::workspace::{SearchWarnings, Workspace};
@@ -109,24 +109,10 @@ pub(crate) struct Definitions {
     pub(crate) reporters: Reporters,
     /// The latest report from each follower.
     pub(crate) reports: BTreeMap<String, FilesReport>,
-    /// Whether the cluster stores revisions that contain the entire task definition.
-    pub(crate) stores_full_revisions: bool,
     /// The stored cluster version at which the pending changes were last evaluated.
     pub(crate) cluster_version: u8,
-    /// The tasks that are still stored in the format used before cluster version 7.
-    pub(crate) legacy_tasks: BTreeMap<TaskName, LegacyTask>,
-    /// The tasks in `legacy_tasks` that the previous leader may have defined differently.
-    pub(crate) unconfirmed: BTreeMap<TaskName, UnconfirmedDefinition>,
-}
-
-/// A task that the previous leader may have defined differently than the current leader.
-#[derive(Debug, Clone)]
-pub(crate) struct UnconfirmedDefinition {
-    /// The hash of the previous leader's definition.
-    pub(crate) hash: Hash,
-    /// The number of the revision that this leader filled in from its own configuration.
-    pub(crate) revision: u64,
-    pub(crate) local_config_match: DefinitionMatch,
+    /// The tasks that are stored without their definition.
+    pub(crate) local_tasks: BTreeMap<TaskName, LocalTask>,
 }
 
 /// The revision of one attempt.

@@ -9,9 +9,10 @@ use quorate_proto::message::INLINE_MAX;
 use super::*;
 use crate::extensible::UnknownFields;
 use crate::resource_changes::{Action, ResourceChange, ResourceChanges};
+use crate::revision::Digest;
 use crate::task::drift::{DetectedDrift, DriftState};
 use crate::task::report::RunResult;
-use crate::task::{ChangedKind, InputHashes, RunId};
+use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, RunId};
 
 /// A leader with one task, and the registers.
 #[derive(Default)]
@@ -28,9 +29,8 @@ impl Leader {
         drop_old_events(&mut self.kept.events);
     }
 
-    fn write(&mut self, number: u8) {
-        let version = ClusterVersion { number, ..ClusterVersion::default() };
-        for Entry { key, value } in entries("t", &self.kept, &mut self.written, &version) {
+    fn write(&mut self) {
+        for Entry { key, value } in entries("t", &self.kept, &mut self.written) {
             assert!(REGISTERS.iter().any(|register| register.matches_key(&key)), "readers would not find {key}");
             match value {
                 Some(value) => self.values.insert(key, value),
@@ -51,7 +51,7 @@ fn the_runs_before_an_outage_are_read_back_after_every_write() {
     for n in 1..=330 {
         let result = if n <= 110 { RunResult::Success } else { RunResult::Failure };
         leader.add(RunEvent { result, input_changes: None, resources: None, ..event(n) });
-        leader.write(7);
+        leader.write();
         assert_eq!(leader.successor().kept.events, leader.kept.events, "after {n}");
     }
     assert_eq!(leader.kept.events.len(), 200);
@@ -66,7 +66,7 @@ fn a_history_is_read_back_however_many_events_a_write_has() {
             leader.kept.last_success.fingerprint = Some([7; 32]);
             leader.kept.last_success.instances = Some(BTreeSet::from([n]));
             if n % period == 0 {
-                leader.write(7);
+                leader.write();
                 assert_eq!(leader.successor().kept, leader.kept, "period {period}, after {n}");
             }
         }
@@ -77,33 +77,39 @@ fn a_history_is_read_back_however_many_events_a_write_has() {
 fn a_write_between_the_reads_of_the_two_registers_repeats_no_event() {
     let mut leader = Leader::default();
     (1..=16).for_each(|n| leader.add(event(n)));
-    leader.write(7);
+    leader.write();
     let (before, newest) = (leader.kept.clone(), leader.values[&HISTORY.key("t")].clone());
     leader.add(event(17));
-    leader.write(7);
+    leader.write();
     leader.values.insert(HISTORY.key("t"), newest);
     assert_eq!(leader.successor().kept, before);
 }
 
+/// In `raised` and `lowered`, the cluster version changed between 1 and 5 while the task ran.
 #[test]
-fn the_first_write_of_version_7_keeps_everything_and_deletes_the_old_registers() {
-    for (version, count) in [(1, 9), (1, 45), (5, 31), (6, 16), (6, 130)] {
-        let mut leader = Leader::default();
+fn a_legacy_history_is_read_whole_and_its_next_write_deletes_the_old_registers() {
+    for (case, count, kept) in [("version-1", 24, 24), ("version-6", 125, 95), ("raised", 40, 40), ("lowered", 45, 45)]
+    {
+        let mut leader = Leader { values: legacy::recorded(case), ..Leader::default() }.successor();
         let found = DetectedDrift { since: at(1), run: event(7).id, text: "x".to_owned(), resources: Some(created(3)) };
-        leader.kept.drift = Some(DriftState { checked_at: at(1), detected: Some(found), error: None });
-        for n in 1..=count {
-            leader.add(RunEvent { resources: Some(created(2)), ..event(n) });
-            leader.write(version);
-        }
-        let mut upgraded = leader.successor();
-        assert_eq!((upgraded.kept.events.len(), &upgraded.kept.drift), (leader.kept.events.len(), &leader.kept.drift));
-        upgraded.write(7);
-        assert_eq!(upgraded.values.keys().collect::<Vec<_>>(), ["events/t", "history/t"]);
-        assert_eq!(upgraded.successor().kept, upgraded.kept);
-        // The effective cluster version drops while older agents are a majority.
-        upgraded.write(version);
-        assert_eq!(upgraded.successor().kept, upgraded.kept);
+        assert_eq!(leader.kept.drift, Some(DriftState { checked_at: at(1), detected: Some(found), error: None }));
+        assert_eq!((leader.kept.count, leader.kept.last_success.fingerprint), (count, Some([7; 32])), "{case}");
+        // The old registers have room only for the details of the latest runs.
+        assert!(leader.kept.events.iter().take(24).cloned().eq((1..=count).rev().take(24).map(detailed)));
+        let without_details = |it| RunEvent { resources: None, input_changes: None, ..it };
+        let expected: Vec<_> = (1..=count).rev().take(kept).map(detailed).map(without_details).collect();
+        assert_eq!(leader.kept.events.iter().cloned().map(without_details).collect::<Vec<_>>(), expected, "{case}");
+
+        leader.write();
+        assert_eq!(leader.values.keys().collect::<Vec<_>>(), ["events/t", "history/t"]);
+        assert_eq!(leader.successor().kept, leader.kept);
     }
+}
+
+#[test]
+fn legacy_terraform_runs_are_read() {
+    let runs = crate::records::TERRAFORM_RUNS.get(&legacy::recorded("terraform-runs"), "t").unwrap();
+    assert_eq!(runs.events().collect::<Vec<_>>(), [event(21), event(2)]);
 }
 
 #[test]
@@ -114,7 +120,7 @@ fn unknown_fields_from_a_later_release_are_preserved_across_writes() {
     leader.add(RunEvent { unknown: later.clone(), ..event(1) });
     for n in 2..20 {
         leader.add(event(n));
-        leader.write(7);
+        leader.write();
         leader = leader.successor();
     }
     assert_eq!((&leader.kept.unknown, &leader.kept.events[18].unknown), (&later, &later));
@@ -125,7 +131,7 @@ fn the_newest_events_fit_into_their_register_and_old_ones_keep_their_counts() {
     let mut leader = Leader::default();
     for n in 1..=60 {
         leader.add(RunEvent { resources: Some(created(10)), ..event(n) });
-        leader.write(7);
+        leader.write();
         assert!(leader.values["history/t"].len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX);
     }
     let events = leader.successor().kept.events;
@@ -142,7 +148,7 @@ fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
     let stored = |names| {
         let mut leader = Leader::default();
         leader.kept.attempts.latest.hashes = run_inputs(names);
-        leader.write(7);
+        leader.write();
         leader.successor().kept.attempts.latest.hashes
     };
     assert_eq!(stored(20), run_inputs(20));
@@ -156,6 +162,14 @@ fn at(micros: i64) -> DateTime<Local> {
 fn created(count: u64) -> Arc<ResourceChanges> {
     let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.rule.web[{n}]")));
     Arc::new(ResourceChanges::from_changes(created.collect()))
+}
+
+/// Returns an event of the recorded legacy histories.
+fn detailed(n: u64) -> RunEvent {
+    let change = InputChange { kind: ChangedKind::Service, name: format!("web-{n}"), added: 1, removed: 0, changed: 2 };
+    let input_changes =
+        Some(Arc::new(InputChanges { names: vec![change], omitted_names: 3, ..InputChanges::default() }));
+    RunEvent { resources: Some(created(2)), input_changes, revision: Some(Digest::of(&n).short()), ..event(n) }
 }
 
 pub(in crate::records) fn event(n: u64) -> RunEvent {

@@ -2,20 +2,19 @@
 //! only if their run ID matches.
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use quorate_proto::message::Entry;
 use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use crate::journal::{Journal, JournalEntry, JournalStart, RunInputs, RunPlacement};
 use crate::records::{Owner, Record, Register, Undecodable, Values};
 use crate::task::RunId;
 
-const RUN: Record<LegacyJournalEntry> = Record::binary("run/", 1);
+const RUN: Record<LegacyJournalEntry> = Record::binary("run/");
 /// The run ID, the executor's process, and how many milliseconds the run can outlive its leader.
-const PLACEMENT: Record<(RunId, BootNonce, u64)> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
+const PLACEMENT: Record<(RunId, BootNonce, u64)> = Record::binary("placed/").unencrypted().owned_by(Owner::Run);
 /// The run ID, trigger, start time, and whether the run only checks or plans.
-const START: Record<(RunId, String, i64, bool)> = Record::binary("begun/", 5).unencrypted().owned_by(Owner::Run);
+const START: Record<(RunId, String, i64, bool)> = Record::binary("begun/").unencrypted().owned_by(Owner::Run);
 /// The run ID, attempt number and input hash.
-const INPUTS: Record<(RunId, u32, [u8; 32])> = Record::binary("inputs/", 5);
+const INPUTS: Record<(RunId, u32, [u8; 32])> = Record::binary("inputs/");
 
 pub(in crate::records) const REGISTERS: &[Register] = &[PLACEMENT.register, START.register];
 
@@ -52,21 +51,4 @@ pub(in crate::records) fn fill_missing_fields(journal: &mut Journal, values: &Va
             entry.start.get_or_insert(JournalStart { trigger, at, is_non_applying });
         }
     }
-}
-
-/// Returns the write for `run/<task>`.
-pub(in crate::records) fn run_entry(task: &str, entry: &JournalEntry) -> Entry {
-    let JournalEntry { epoch, run, grace_ms, finished, interrupted, .. } = *entry;
-    RUN.put(task, &LegacyJournalEntry { epoch, run, agent: entry.agent.clone(), grace_ms, finished, interrupted })
-}
-
-pub(in crate::records) fn entries(task: &str, entry: &JournalEntry) -> Vec<Entry> {
-    let run = entry.run;
-    let entries = [
-        Some(run_entry(task, entry)),
-        entry.placement.as_ref().map(|it| PLACEMENT.put(task, &(run, it.boot, it.max_overrun_ms))),
-        entry.start.as_ref().map(|it| START.put(task, &(run, it.trigger.clone(), it.at, it.is_non_applying))),
-        entry.inputs.as_ref().map(|it| INPUTS.put(task, &(run, it.attempt, it.hash))),
-    ];
-    entries.into_iter().flatten().collect()
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::collections::Sort as _;
 
-use super::{LegacyTask, StoredTasks, prefix};
+use super::{LocalTask, StoredTasks, prefix};
 use crate::records::{REPORTERS, TASK, TASK_REVISION, Undecodable, Values};
 use crate::registry::{PendingChanges, Task, TasksByName};
 use crate::task::TaskName;
@@ -29,7 +29,7 @@ impl TaskDecoder {
             revisions.entry(key.rsplitn(3, '/').last().unwrap_or(key)).or_default().push((key, value));
         }
         let mut old_hashes = std::mem::take(&mut self.hashes);
-        let mut legacy_records = BTreeMap::new();
+        let mut local_records = BTreeMap::new();
         for (name, record) in TASK.register.scan(values) {
             let revisions = revisions.remove(name).unwrap_or_default();
             let hash = hash(record, &revisions);
@@ -46,7 +46,7 @@ impl TaskDecoder {
                 self.hashes.insert(name.clone(), (!undecodable.contains_key(&name)).then_some(hash));
                 self.cached.insert_mut(name, task.into());
             } else {
-                legacy_records.insert(name, task.record);
+                local_records.insert(name, task.record);
             }
         }
         for removed_name in old_hashes.keys() {
@@ -54,7 +54,7 @@ impl TaskDecoder {
         }
         StoredTasks {
             tasks: self.cached.clone(),
-            legacy_tasks: LegacyTask::read(&legacy_records, values, undecodable),
+            local_tasks: LocalTask::read(&local_records, values, undecodable),
             reporters: REPORTERS.get(values, "").unwrap_or_default(),
         }
     }
@@ -129,7 +129,7 @@ mod tests {
                 let [used, fresh] = [&mut decoder, &mut TaskDecoder::default()].map(|decoder| {
                     let mut undecodable = Undecodable::new();
                     let stored = decoder.read(&values, &mut undecodable);
-                    (stored.tasks, stored.legacy_tasks.into_keys().collect::<Vec<_>>(), undecodable)
+                    (stored.tasks, stored.local_tasks.into_keys().collect::<Vec<_>>(), undecodable)
                 });
                 prop_assert_eq!(used, fresh);
             }

@@ -101,7 +101,7 @@ impl AdoptionContext<'_> {
             return false;
         }
         let files = self.local_file_hashes();
-        // Below cluster version 7, a deletion does not record which files it overrides, so a leader without the task
+        // In `alive` mode, a deletion does not record which files it overrides, so a leader without the task
         // leaves the record unchanged.
         let never_had_task = role == ReporterRole::NewMachine && files.definition.is_none();
         !never_had_task && !self.task.record.pending_changes.is_in_effect(&files)

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::TaskSpec;
 use crate::extensible::{UnknownFields, is_default};
-use crate::registry::{Agents, Files, Hash, ReporterRole};
+use crate::registry::{Agents, Files, ReporterRole};
 use crate::task::TaskName;
 
 /// A follower's report of its files to the leader.
@@ -23,10 +22,6 @@ pub struct FilesReport {
     /// The tasks that cannot be reported until a reload, because both the module and the configuration changed on disk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unloaded: BTreeSet<TaskName>,
-    /// The follower's definitions that match a stored hash, without secrets. Below cluster version 7, only the hash of
-    /// a definition is stored.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub definitions: BTreeMap<Hash, TaskSpec>,
 }
 
 /// The agents that have reported their files.

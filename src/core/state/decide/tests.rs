@@ -20,7 +20,6 @@ struct World {
     fence: Option<Fence>,
     last_applied: Option<u64>,
     restored: Epoch,
-    lists_orphans: bool,
 }
 
 impl World {
@@ -30,7 +29,6 @@ impl World {
             fence: Some(Fence { token: token(1, 1), finished: false }),
             last_applied: None,
             restored: Epoch(0),
-            lists_orphans: true,
         }
     }
 
@@ -46,7 +44,6 @@ impl World {
             leader: agent("a9"),
             epoch: Epoch(9),
             cluster: ClusterId([7; 16]),
-            supports_orphans: self.lists_orphans,
             restore_epoch: self.restored,
         };
         let StateDecision { response: answer, writes } =
@@ -498,13 +495,8 @@ fn invalid_names_do_not_become_keys() {
         assert_eq!(is_task_name(name), good, "{name}");
     }
     assert!(is_task_name(&"x".repeat(64)) && !is_task_name(&"x".repeat(65)));
-    let leadership = Leadership {
-        leader: agent("a9"),
-        epoch: Epoch(9),
-        cluster: ClusterId([7; 16]),
-        supports_orphans: true,
-        restore_epoch: Epoch(0),
-    };
+    let leadership =
+        Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]), restore_epoch: Epoch(0) };
     let push = StateRequest::Push { content: state("a", 1, ""), force: true };
     let call = StateCall { task: "fw/3".into(), caller: StateCaller::Operator, request: push };
     let StateDecision { response: answer, writes } =

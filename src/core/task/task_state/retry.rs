@@ -14,11 +14,10 @@ use crate::task::retry_policy::FailureStreak;
 use crate::task::{Obstacle, RetryPolicy, RunId, RunKind, Trigger};
 
 impl TaskState {
-    /// Computes when a failed task is retried. `is_allowed` is whether the cluster version supports this. Returns whether
-    /// the time changed.
-    pub(in crate::task) fn update_retry(&mut self, is_allowed: bool, holds: &[Hold], at: Moment) -> bool {
+    /// Computes when a failed task is retried. Returns whether the time changed.
+    pub(in crate::task) fn update_retry(&mut self, holds: &[Hold], at: Moment) -> bool {
         let previous = self.schedule.next_retry.take();
-        if is_allowed && self.may_retry() {
+        if self.may_retry() {
             self.schedule.next_retry = previous.or_else(|| self.retry_due(holds, at));
         }
         self.schedule.next_retry != previous

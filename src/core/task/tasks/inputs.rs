@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::Feature;
 use crate::definition::spec::{Buffer, Condition};
 use crate::definition::{Data, Query, QueryFault, TaskSpec};
 use crate::rollout::ChangedInputs;
@@ -102,7 +101,7 @@ impl InputHandler<'_> {
 
     /// Chooses the inputs of the tasks in chains, and triggers them. Returns the tasks that it marked as dirty.
     pub(super) fn update_chain_inputs(&mut self, origin: ChangeOrigin, at: Moment) -> Vec<TaskStateId> {
-        if !self.scheduler.is_leader() || !self.scheduler.version.allows(Feature::Rollout) {
+        if !self.scheduler.is_leader() {
             return Vec::new();
         }
         if !self.sources.order.has_current_positions() {

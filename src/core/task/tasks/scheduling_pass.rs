@@ -5,7 +5,6 @@ use quorate_proto::MemberId;
 
 use super::completion;
 use super::inputs::{ChangeOrigin, InputHandler};
-use crate::cluster::Feature;
 use crate::rules::Rules;
 use crate::task::comparison::SyncCheck;
 use crate::task::gate::{self, Gate};
@@ -73,7 +72,6 @@ impl SchedulingPass<'_> {
         if ended.is_empty() {
             return false;
         }
-        let may_retry = self.may_retry();
         for id in self.task_states.ids() {
             let spec = &self.task_states[id].definition.spec;
             let has_device = spec.run.rollout.targets.iter().any(|it| ended.contains(&Outage::Device(it.clone())));
@@ -94,15 +92,10 @@ impl SchedulingPass<'_> {
             if has_device || task_state.history.saved().drift.as_ref().is_some_and(|check| check.error.is_some()) {
                 task_state.check_drift_after_outage(at);
             }
-            task_state.update_retry(may_retry, self.holds.for_task(task_state.name()), at);
+            task_state.update_retry(self.holds.for_task(task_state.name()), at);
             task_state.update_schedule(at);
         }
         true
-    }
-
-    /// Whether the cluster version allows the trigger `retry`. A member on an older version rejects such a run.
-    fn may_retry(&self) -> bool {
-        self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater)
     }
 
     /// Starts tasks until the scheduler selects no more. Returns whether it selected any.
@@ -235,7 +228,6 @@ impl SchedulingPass<'_> {
     /// Recomputes a task's timers and emits its pending outputs. Returns whether its report changed.
     fn reschedule_and_report(&mut self, id: TaskStateId, at: Moment) -> bool {
         let is_leader = self.scheduler.is_leader();
-        let may_retry = self.may_retry();
         self.task_states.update(id, |task_state| {
             if task_state.ready_since().is_none() {
                 task_state.no_executor_reason = None;
@@ -249,7 +241,7 @@ impl SchedulingPass<'_> {
             if is_leader && !self.scheduler.only_one_offs {
                 let previous_tick = task_state.schedule.next;
                 preemption::interrupt_stalled(task_state, self.scheduler, self.outbox, at);
-                changed |= task_state.update_retry(may_retry, self.holds.for_task(task_state.name()), at);
+                changed |= task_state.update_retry(self.holds.for_task(task_state.name()), at);
                 task_state.update_schedule(at);
                 changed |= task_state.schedule.next != previous_tick;
             }
@@ -257,10 +249,7 @@ impl SchedulingPass<'_> {
             let tracks_sync = is_leader && !self.scheduler.only_one_offs && task_state.definition.exists();
             task_state.next_pass_at = None;
             let notification = if tracks_sync { behind::update(task_state, at.wall) } else { None };
-            if tracks_sync
-                && self.scheduler.version.allows(Feature::ExtensibleRecords)
-                && task_state.history.take_sync_dirty()
-            {
+            if tracks_sync && task_state.history.take_sync_dirty() {
                 self.outbox.push(TaskOutput::SyncChanged(task_state.name().clone()));
             }
             self.outbox.report_completed_requests(task_state);

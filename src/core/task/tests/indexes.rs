@@ -12,9 +12,6 @@ use crate::hold::{Hold, Reason};
 use crate::task::sync::Timestamp;
 use crate::task::task_state::TaskState;
 
-const SET_VERSION: u8 = 23;
-const JOIN_CHAIN: u8 = 33;
-
 fn specs() -> Vec<TaskSpec> {
     let mut elsewhere = command("elsewhere");
     elsewhere.run.run_on.ids = ["a2".to_owned()].into();
@@ -38,6 +35,7 @@ fn specs() -> Vec<TaskSpec> {
 
 fn after(mut spec: TaskSpec, earlier: &str) -> TaskSpec {
     spec.run.rollout.after.extend((spec.name != earlier && spec.name != "parks").then(|| earlier.into()));
+    spec.run.rollout.order_only = spec.name == "drifts";
     spec
 }
 
@@ -84,8 +82,8 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         20 => drop(tasks.requests().cancel_one_off(&task, "me")),
         21 => tasks.executors().set_members(yes.then(|| (other, executor())).into_iter().collect()),
         22 => tasks.executors().handle_rejection(&task, &other, why(), at),
-        SET_VERSION => {
-            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() });
+        23 => {
+            tasks.handle_version(&ClusterVersion { number: if yes { 12 } else { 11 }, ..Default::default() });
         }
         24..=31 if !world.starts.is_empty() => {
             let outcomes =
@@ -94,7 +92,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), at);
         }
         32 => tasks.definitions().update([if yes { on_services(&task, &["cache"]) } else { spec }], at),
-        JOIN_CHAIN => tasks.definitions().update([after(spec, ["parks", "guarded"][b % 2])], at),
+        33 => tasks.definitions().update([after(spec, ["parks", "guarded"][b % 2])], at),
         _ => {
             world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
             world.tasks.handle_timeout(world.now);
@@ -108,7 +106,6 @@ proptest! {
     fn incremental_scheduling_matches_a_full_scan(
         inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
-        has_chains in any::<bool>(),
     ) {
         let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
         if delegates {
@@ -116,9 +113,7 @@ proptest! {
                 world.tasks.enable_delegation(Assigner::new(MemberId::new("a1").unwrap(), executor()));
             }
         }
-        // A cluster with chains never returns to a version without them.
-        let excluded = if has_chains { SET_VERSION } else { JOIN_CHAIN };
-        for (epoch, input) in (1..).zip(inputs).filter(|(_, input)| input.0 != excluded) {
+        for (epoch, input) in (1..).zip(inputs) {
             all.tasks.mark_all_dirty();
             apply(&mut few, input, epoch);
             apply(&mut all, input, epoch);

@@ -156,20 +156,6 @@ fn a_follower_with_extra_uncommitted_keys_in_every_bucket_catches_up() {
 }
 
 #[test]
-fn a_claim_wins_with_an_older_voter_that_ignores_the_cursor() {
-    let without_cursor = |_, body: &mut Body| {
-        if let Body::Pull { bucket_hashes, .. } = body {
-            bucket_hashes.truncate(quorate_proto::message::BUCKETS);
-        }
-        true
-    };
-    let mut cluster = SlowCluster { filter: Some(without_cursor), ..SlowCluster::default() };
-    cluster.start(1, "task", 2);
-    cluster.start(2, "task", 1);
-    cluster.run_until(SlowCluster::first_leads);
-}
-
-#[test]
 fn a_claim_ignores_data_from_a_voter_whose_transfer_is_incomplete() {
     let arrives = |from, body: &mut Body| from != 3 || !matches!(body, Body::Values { complete: true, .. });
     let mut cluster = SlowCluster { filter: Some(arrives), ..SlowCluster::default() };

@@ -80,14 +80,6 @@ fn a_fault_that_begins_well_after_a_transfer_moves_leadership_without_delay() {
     }
 }
 
-#[test]
-fn resignations_are_not_stored_at_an_older_cluster_version() {
-    let mut site = Site::new();
-    site.leader.view.version.number = 7;
-    assert_eq!(site.run(14, |_, leads| if leads { at_limit() } else { healthy() }), ["a2"]);
-    assert_eq!(site.resignations, BTreeMap::new());
-}
-
 fn healthy() -> EligibilityReport {
     missing_prerequisites(Eligible, "")
 }

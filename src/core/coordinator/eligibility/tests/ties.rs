@@ -37,12 +37,9 @@ fn a_route_does_not_matter_to_a_leader_that_delegates() {
 }
 
 #[test]
-fn a_tie_is_not_broken_against_a_step_down_or_the_cluster_version() {
+fn a_tie_is_not_broken_against_a_step_down() {
     let mut leader = Leader::new("a1");
     leader.hear_reports(["slow", "", ""].map(voter), 60);
-    leader.view.version.number = Feature::Eligibility.since() - 1;
-    assert_eq!(break_tie(&mut leader), None);
-    leader.view.version = ClusterVersion::default();
     let decisions = leader.abilities.break_tie(Some(&id("a2")), &leader.view, leader.now);
     assert_eq!(decisions.last(), Some(&TransferLeadership(id("a3"))));
 }

@@ -102,22 +102,20 @@ fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
 }
 
 #[test]
-fn orphaned_resources_are_listed_only_if_all_agents_support_the_index_format() {
-    for lists_orphans in [true, false] {
-        let mut world = World { lists_orphans, ..World::new() };
-        world.begin_apply(token(2, 2));
-        world.put(token(2, 2), "i", with(2, &["a", "c"]));
-        world.finish();
-        let unsaved = with(5, &["a", "b"]);
-        assert!(matches!(world.rescue(token(1, 1), unsaved.clone()), StateResponse::Conflict(_)));
-        world.ask(StateCaller::Agent(agent("a1")), StateRequest::ReportUnsaved(aside_of(token(1, 1), &unsaved)));
+fn orphaned_resources_are_listed_until_they_are_dismissed() {
+    let mut world = World::new();
+    world.begin_apply(token(2, 2));
+    world.put(token(2, 2), "i", with(2, &["a", "c"]));
+    world.finish();
+    let unsaved = with(5, &["a", "b"]);
+    assert!(matches!(world.rescue(token(1, 1), unsaved.clone()), StateResponse::Conflict(_)));
+    world.ask(StateCaller::Agent(agent("a1")), StateRequest::ReportUnsaved(aside_of(token(1, 1), &unsaved)));
 
-        let expected = Orphans { count: 1, addresses: vec!["t.n".to_owned()] };
-        assert_eq!(summary("fw", &world.document()).errored[0].orphaned.0, lists_orphans.then_some(expected));
-        assert_eq!(world.registers[&index_key("fw")][0] == 1, !lists_orphans);
-        world.ask(StateCaller::Operator, StateRequest::DismissUnsaved);
-        assert_eq!(world.registers[&index_key("fw")][0], 1);
-    }
+    let expected = Orphans { count: 1, addresses: vec!["t.n".to_owned()] };
+    assert_eq!(summary("fw", &world.document()).errored[0].orphaned.0, Some(expected));
+    assert_eq!(world.registers[&index_key("fw")][0], 0x81);
+    world.ask(StateCaller::Operator, StateRequest::DismissUnsaved);
+    assert_eq!(world.registers[&index_key("fw")][0], 1);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Tasks with `changes = true` or `refresh = false`.
 
 use super::*;
-use crate::cluster::ClusterVersion;
 
 const DRIFT: Option<Drift> = Some(Drift { every: Duration::from_mins(1), corrects: true });
 
@@ -218,19 +217,4 @@ fn a_chained_task_skips_the_refresh_only_for_a_change_of_its_instances() {
     world.request("fw").unwrap();
     world.end("fw", Outcome::Success);
     assert!(world.end_with_refresh(Outcome::Success));
-}
-
-#[test]
-fn the_three_settings_wait_for_the_cluster_version() {
-    let mut web = named("web");
-    web.query.weights = true;
-    let weighted = TaskSpec { inputs: vec![ModuleInput::Services(Services::Names(vec![web]))], ..command("t") };
-    for (task, key) in [(ipam(), "`changes"), (slow_device(), "`refresh"), (weighted, "`weights")] {
-        let mut world = World::new(vec![task]);
-        world.tasks.handle_version(&ClusterVersion { number: 9, older_agents: Vec::new() });
-        world.lead(1);
-        world.register("a:1");
-        assert_eq!(world.starts, []);
-        assert!(world.obstacle("t", ObstacleKind::ClusterVersion).text.contains(key));
-    }
 }

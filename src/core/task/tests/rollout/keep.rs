@@ -3,7 +3,6 @@
 use super::pools::{on_key, on_web, pool};
 use super::wait::{name, question};
 use super::*;
-use crate::cluster::ClusterVersion;
 use crate::rollout::wait::Goal;
 
 const BASELINE: &str = "a:1 b:2 c:3";
@@ -407,15 +406,6 @@ fn the_task_runs_when_a_site_releases_its_guard_without_a_change() {
     assert_eq!(world.starts, []);
     world.cut_off(&[]);
     assert_eq!(world.apply_all(), ["lb c:3 a:1"]);
-}
-
-#[test]
-fn the_setting_waits_for_the_cluster_version() {
-    let mut world = World::new(vec![balancer()]);
-    world.tasks.handle_version(&ClusterVersion { number: 10, older_agents: Vec::new() });
-    world.lead(1);
-    world.register("a:1");
-    assert!(world.starts.is_empty() && world.obstacle("lb", ObstacleKind::ClusterVersion).text.contains("guard_mode"));
 }
 
 fn keeping(mut task: TaskSpec) -> TaskSpec {

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::wait::{name, question};
 use super::*;
-use crate::cluster::ClusterVersion;
 use crate::definition::consul_query::{KvQuery, ServiceQuery};
 use crate::rollout::RolloutOrder;
 use crate::rollout::wait::{Goal, WaitError, WaitStage};
@@ -253,25 +252,6 @@ fn an_instance_shadowed_by_an_earlier_block_is_not_reported_as_added() {
     world.apply_all();
     world.cut_off(&["ams"]);
     assert_eq!(world.stage(Goal::Added(name("10.0.0.2"))), Ok(WaitStage::Applying));
-}
-
-#[test]
-fn repeated_conditions_and_inventory_filters_need_cluster_version_8() {
-    let inventory = |filter: &str| {
-        let query = InventoryQuery {
-            inventory: "jobs".into(),
-            services: Selector::Regexp(String::new()),
-            filter: filter.into(),
-        };
-        TaskSpec {
-            inputs: vec![ModuleInput::Services(Services::Inventory { query, meta: BTreeMap::new() })],
-            ..command("lb")
-        }
-    };
-    let mut world = World::new(Vec::new());
-    world.tasks.handle_version(&ClusterVersion { number: 7, older_agents: Vec::new() });
-    let tasks = [inventory(""), inventory("Service.Port == 1"), pool("lb", vec![on_key("fra"), on_key("ams")])];
-    assert_eq!(tasks.map(|task| world.tasks.view().check_version(&task).is_ok()), [true, false, false]);
 }
 
 fn web(datacenter: &str) -> ServiceQuery {

@@ -1,7 +1,6 @@
 //! Commands that correct drift by running again when they are idle.
 
 use super::*;
-use crate::cluster::ClusterVersion;
 
 const EVERY: f64 = 60.0;
 
@@ -118,13 +117,4 @@ fn a_change_replaces_a_waiting_repeat_and_gets_its_buffer_period() {
     assert_eq!(world.starts, []);
     world.pass(1.0);
     assert_eq!(world.take_starts(), ["lb services 0"]);
-}
-
-#[test]
-fn a_command_with_repeats_waits_for_the_cluster_version() {
-    let mut world = applied(vec![balancer()]);
-    world.tasks.handle_version(&ClusterVersion { number: 9, older_agents: Vec::new() });
-    world.pass(EVERY);
-    assert_eq!(world.starts, []);
-    assert!(world.obstacle("lb", ObstacleKind::ClusterVersion).text.contains("`drift`"));
 }
