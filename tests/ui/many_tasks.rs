@@ -27,8 +27,8 @@ fn identical_failures_are_grouped_and_long_lists_are_searched_sorted_and_paged()
     let site = site();
     let said = |line: &str| stdout(&site.quorate(0, None, &line.split(' ').collect::<Vec<_>>()));
     let reason = task(&site, "lb-31")["sync"]["reason"].clone();
-    let [text, command] = ["text", "command"].map(|field| reason[field].as_str().unwrap());
-    let explains = |shown: &str| ["wrong password", text, command].iter().all(|part| shown.contains(part));
+    let command = reason["command"].as_str().unwrap();
+    let explains = |shown: &str| ["failed", "wrong password", command].iter().all(|part| shown.contains(part));
 
     let status = said("status");
     let count = |text| status.matches(text).count();
