@@ -526,7 +526,7 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             let warning = behind.warning.as_ref()?;
             let id = format!("behind-{task}-{}-{}", warning.reason, warning.since.time().timestamp_micros());
             let format_time = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
-            let reason = next.advice_for(&behind.reason).without_override(task);
+            let reason = next.advice_for(&behind.reason);
             let resume_note = reason
                 .until()
                 .map(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)))

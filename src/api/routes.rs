@@ -143,15 +143,17 @@ routes! {
     POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK,
         [slashes, audit("task.run", Details::None)] =>
         describe("runTask", "Run a task now (not in CTS)")
+            .about(
+                "Returns 409 while a guard blocks the task, unless the request overrides it. With \
+                 `guard_mode = \"keep\"`, the run has the kept instances.")
+            .flag("override_guard", "Apply the loss of instances for which the task's guard trips.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/retry", RETRY_TASK => leader async tasks::retry, OPERATE_TASK,
         [slashes, audit("task.retry", Details::None)] =>
         describe("retryTask", "Run a task now, without overriding its guard (not in CTS)")
-            .about(
-                "Returns 409 while a guard blocks the task. With `guard_mode = \"keep\"`, the run has the kept \
-                 instances.")
+            .about("The same as `POST /v1/tasks/{name}/run` without `override_guard`.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);

@@ -102,6 +102,7 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::Undefined
         | Kind::Guard
         | Kind::SourceFailing
+        | Kind::KeyConflict
         | Kind::NoExecutor
         | Kind::StateLocked
         | Kind::Rejected => Blocked,

@@ -158,8 +158,7 @@ fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
         // An override affects all instances, so it is no advice about one of them.
         advice.command.take_if(|command| command.starts_with("quorate task run "));
         details.push(format!("{cause}: {}{when}", advice.text_beside_time()));
-        let lines = sync::command_lines(&advice).into_iter().filter(|line| !commands.contains(line));
-        commands.extend(lines.collect::<Vec<_>>());
+        commands.extend(sync::command_line(&advice).filter(|line| !commands.contains(line)));
     }
     details.extend(task.error_summary.as_ref().map(|error| format!("error: {error}")));
     details.extend(commands);

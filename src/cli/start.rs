@@ -25,6 +25,9 @@ pub struct StartArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
     pub once: bool,
+    /// With -once, also run the tasks that have fewer instances than their `min_instances`
+    #[arg(long, requires = "once")]
+    pub override_guard: bool,
     /// Print the plan for every task to standard output without applying it, then exit
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
@@ -52,7 +55,7 @@ impl StartArgs {
         if self.inspect || !self.inspect_task.is_empty() {
             Mode::Inspect(self.inspect_task.iter().map(|task| task.as_str().into()).collect_set())
         } else if self.once {
-            Mode::Once
+            Mode::Once { overrides_guards: self.override_guard }
         } else {
             Mode::Daemon
         }

@@ -26,7 +26,7 @@ pub(super) fn commands(cli: &Command, words: &[String]) -> Vec<String> {
     let unknown_word = if group.is_some() { second } else { first };
     // Each candidate has a rank: a match of both words beats a match of one, then the closer spelling wins.
     let mut candidates = Vec::new();
-    // A command's name is no typo: `task runs` must not lead to `task run`, which overrides guards.
+    // A command's name is no typo: `task runs` must not lead to `task run`, which changes a device.
     let verb_distance = |typed: &str, verb: &str| {
         let is_other_command = typed != verb && cli.find_subcommand(typed).is_some();
         if is_other_command && !SYNONYMS.contains(&(typed, verb)) { None } else { distance(typed, verb) }

@@ -86,10 +86,10 @@ pub(super) enum TaskCommand {
     /// Delete a task without destroying its resources
     #[command(override_usage = "quorate task delete [-help] [options] <task name>")]
     Delete(change::DeleteArgs),
-    /// Run a task now, without waiting for a change or its schedule. Overrides a guard that blocks the task
+    /// Run a task now, without waiting for a change, its schedule or a retry
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
     Run(run::RunArgs),
-    /// Run a task now, also if it is parked or was canceled. Never overrides a guard
+    /// An alias of `task run`
     #[command(override_usage = "quorate task retry [-help] [options] <task name>")]
     Retry(run::RunArgs),
     /// Wait until tasks have applied their pending changes, or have added or removed a given service instance
@@ -164,8 +164,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Enable(args) => change::enable(&args),
         TaskCommand::Disable(args) => change::disable(&args),
         TaskCommand::Delete(args) => change::delete(&args),
-        TaskCommand::Run(args) => run::run(&args, run::Verb::Run),
-        TaskCommand::Retry(args) => run::run(&args, run::Verb::Retry),
+        TaskCommand::Run(args) | TaskCommand::Retry(args) => run::run(&args),
         TaskCommand::Wait(args) => wait::wait(&args),
         TaskCommand::Inspect(args) => manual::inspect(&args),
         TaskCommand::Terraform(args) => manual::terraform(&args),

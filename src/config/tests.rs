@@ -77,7 +77,7 @@ fn only_guard_mode_keep_changes_a_definition() {
     assert!(spec("guard_mode = \"keep\"").run.keeps_instances && !spec("").run.keeps_instances);
     assert_named(&[(guarded("guard_mode = \"Keep\""), "invalid `guard_mode` value \"Keep\"")]);
     let warnings = format!("{:?}", good(&guarded("guard_mode = \"keep\"")).metadata.warnings);
-    assert!(warnings.contains("no effect on a task without a guard"), "{warnings}");
+    assert!(!warnings.contains("guard_mode"), "it applies to the default guard: {warnings}");
 }
 
 #[test]

@@ -67,7 +67,7 @@ use self::workspaces::{renames, state_pushes};
 use crate::cluster::leadership::{PastLeaders, ReleasedEpochs};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
-use crate::definition::{Data, PodEndpoints, Query, QueryFault, SourceId, TaskSpec};
+use crate::definition::{Data, PodEndpoints, Query, QueryFault, ResponseInfo, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::health::{EligibilityReport, Outages};
 use crate::registry::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
@@ -270,9 +270,9 @@ impl Coordinator {
     }
 
     /// Handles a complete new result for an [`Output::Watch`] query.
-    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
+    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, time: Time) {
         self.state.time = time;
-        self.state.tasks.inputs().handle_data(query, data, time.moment());
+        self.state.tasks.inputs().handle_data(query, data, info, time.moment());
     }
 
     /// Records the pods behind an inventory's instances. They arrive before the data that lists those instances.

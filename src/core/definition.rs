@@ -21,10 +21,11 @@ mod run_options;
 pub mod spec;
 
 pub use cron::{Cron, CronError};
-pub use data::{Attribute, Data, Instance, Presence};
+pub use data::{Attribute, Data, Instance, Presence, ResponseInfo};
 pub use fingerprint::{Fingerprint, MODULE_HASH_LEN};
 pub use pod::{PodEndpoint, PodEndpoints};
 pub use query::{InventoryQuery, Query, QueryFault, Selector, Site, SourceId};
-pub(crate) use query_result::{QueryResult, hashed_name};
+pub(crate) use query_result::QueryResult;
+pub use query_result::hashed_name;
 pub use rollout::Rollout;
 pub use spec::TaskSpec;

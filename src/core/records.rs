@@ -87,7 +87,7 @@ pub const RENAME: Record<Rename> = Record::json("renamed/").owned_by(Owner::Task
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", Encoding::Custom, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
         .owned_by(Owner::Task);
-/// The ID of the last run request for a guarded task, and the instance loss that it accepts.
+/// The ID of the last run request, and the instance loss that it accepts.
 pub const ACCEPTED_LOSS: Record<(u64, AcceptedLoss)> = Record::json("accepted/").owned_by(Owner::Task);
 /// The last canceled run.
 pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/").owned_by(Owner::Task);

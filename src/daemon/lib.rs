@@ -490,7 +490,7 @@ async fn run_once(
 async fn find_terraform(settings: &mut quorate_config::Settings, mode: &Mode) -> Result<(), BinaryError> {
     let is_selected = |task: &TaskSpec| match mode {
         Mode::Inspect(names) => task.enabled && (names.is_empty() || names.contains(&task.name)),
-        Mode::Daemon | Mode::Once => true,
+        Mode::Daemon | Mode::Once { .. } => true,
     };
     if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)) && is_selected(task)) {
         let terraform = binary::find_or_install_in(&env::all(), &settings.terraform).await?;

@@ -15,6 +15,7 @@ mod tests;
 use quorate_core::definition::Instance;
 
 use self::comparison::Comparison;
+pub(crate) use self::consul_health::HealthFilter;
 pub use self::consul_health::consul_health_warning;
 use self::syntax::{Expression, SyntaxError};
 

@@ -278,8 +278,12 @@ impl Inventory {
     /// Sends changed results and a health update. The caller holds the state lock, which keeps them in order.
     fn publish(&self, changed: ChangedResults) {
         let received_at = Instant::now();
-        let updates =
-            changed.into_iter().map(|(query, data)| Update::Data { query: Query::Inventory(query), data, received_at });
+        let updates = changed.into_iter().map(|(query, data, info)| Update::Data {
+            query: Query::Inventory(query),
+            data,
+            info,
+            received_at,
+        });
         // This fails only during agent shutdown.
         updates.chain([Update::Health]).for_each(|update| drop(self.updates.send(update)));
         self.schedule_changed.notify_one();

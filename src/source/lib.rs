@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_core::definition::{Data, PodEndpoints, Query, QueryFault, SourceId};
+use quorate_core::definition::{Data, PodEndpoints, Query, QueryFault, ResponseInfo, SourceId};
 use quorate_core::rollout::wait::InstanceName;
 use quorate_core::task::SeenNames;
 use quorate_core::task::explain::Lookup;
@@ -99,12 +99,14 @@ pub trait Resources: std::fmt::Debug + Send + Sync {
 /// An update from a source.
 #[derive(Debug)]
 pub enum Update {
-    /// A complete new result.
+    /// A complete new result, or an empty one whose failing instances changed.
     Data {
         /// The query that the result is for.
         query: Query,
         /// The result.
         data: Arc<Data>,
+        /// How the result came about.
+        info: ResponseInfo,
         /// When the result arrived.
         received_at: tokio::time::Instant,
     },

@@ -35,7 +35,7 @@ fn a_command_skips_stopped_and_frozen_agents() {
     assert_eq!((code(&out), stdout(&out)), (0, stdout(&live.run(&["members"]))));
     assert!(stderr(&out).contains(&format!("using {}", live.url)), "{out:?}");
     run("task run web", &frozen, &[&frozen, &stopped, &live.url]);
-    assert_eq!(changes(&live), ["POST /v1/tasks/web/run"]);
+    assert_eq!(changes(&live), ["POST /v1/tasks/web/retry"]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_write_fails_over_after_a_503_that_guarantees_no_effect() {
             )
         });
         run("task run web", &first.url, &[&first.url, &live.url]);
-        assert_eq!(changes(&live), ["POST /v1/tasks/web/run"], "{message}");
+        assert_eq!(changes(&live), ["POST /v1/tasks/web/retry"], "{message}");
     }
 }
 

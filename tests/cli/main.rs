@@ -221,7 +221,7 @@ fn a_task_is_disabled_deleted_and_run() {
     let lines: Vec<_> = seen.iter().map(Request::line).collect();
     assert_eq!(
         lines,
-        ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/run", "GET /v1/cluster/tasks?task=web"]
+        ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/retry", "GET /v1/cluster/tasks?task=web"]
     );
     assert_eq!(seen[0].body, br#"{"enabled":false}"#);
 }

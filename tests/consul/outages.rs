@@ -53,10 +53,14 @@ async fn watches_resume_after_consul_restarts_without_data() {
     consul.lose_data();
     consul.restart();
     consul.register_node("b", "web", "passing");
-    watcher.until_instances(&web, &["b/web"]).await;
+    consul.register_node("a", "web", "passing");
+    watcher.until_instances(&web, &["a/web", "b/web"]).await;
     watcher.until_pairs(&k, &[]).await;
     consul.put_key("k", "new");
     watcher.until_pairs(&k, &[("k", "new")]).await;
-    of_many.until_instances(&many, &[]).await;
-    assert_eq!(of_many.told.iter().map(|(_, data)| data.len()).collect::<Vec<_>>(), [40, 0]);
+    for n in 0..41 {
+        consul.register_node("a", &format!("api{n}"), "passing");
+    }
+    of_many.until("all have returned", |it| it.last[&many].len() == 41).await;
+    assert!(of_many.told.iter().all(|(_, data)| data.len() >= 40), "the lost services were awaited");
 }

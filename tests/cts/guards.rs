@@ -1,9 +1,11 @@
-//! Not in CTS: task guards when a request coincides with a leader change.
+//! Not in CTS: task guards, and the requests that meet them, also during a leader change.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use serde_json::{Value, json};
-use test_support::{Consul, Site, until};
+use test_support::{Consul, Sandbox, Site, stderr, until};
 
 #[test]
 fn only_a_run_requested_after_instance_loss_overrides_a_guard_across_failover() {
@@ -38,7 +40,7 @@ fn only_a_run_requested_after_instance_loss_overrides_a_guard_across_failover() 
 
     site.start(0);
     until("a1 is back", || site[0].get("/readyz").is_some_and(|answer| answer.status == 200));
-    assert_eq!(site[1].send("POST", "/v1/tasks/t/run", None).unwrap().status, 202);
+    assert_eq!(site[1].send("POST", "/v1/tasks/t/run?override_guard=true", None).unwrap().status, 202);
     until("the guard is overruled", || runs() == [2, 2, 1]);
     site[1].kill();
     until("the next leader repeats that run", || runs() == [2, 2, 1, 1]);
@@ -83,7 +85,7 @@ fn an_approval_overrides_a_guard_only_for_the_instance_loss_in_its_plan() {
     let refused = approve(0);
     assert!(refused.status == 409 && refused.body.contains("guard: only 2 instances"), "{refused:?}");
 
-    assert_eq!(site[0].send("POST", "/v1/tasks/t/run", None).unwrap().status, 202);
+    assert_eq!(site[0].send("POST", "/v1/tasks/t/run?override_guard=true", None).unwrap().status, 202);
     until("a plan with the loss waits", || task(0)["events"][1]["outcome"] == "planned");
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
@@ -145,7 +147,7 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
     site[0].kill();
     site[1].wait_log("task cannot run: guard: 2 of 2 previously applied instances");
 
-    assert!(site.command(1, &["task", "run", "-wait", "new"]).status.success());
+    assert!(site.command(1, &["task", "run", "-override-guard", "-wait", "new"]).status.success());
     consul.register("web", "w3", "10.0.0.1");
     until("it follows Consul again", || task(&site)["events"][1]["outcome"] == "success");
     site.end();
@@ -243,7 +245,7 @@ fn a_delegated_module_keeps_its_instances_without_a_pending_plan_or_a_new_revisi
     let sent = fs::read_to_string(&notifications).unwrap();
     for line in sent.lines() {
         let text = serde_json::from_str::<Value>(line).unwrap()["text"].to_string();
-        assert!(text.ends_with("run: quorate task inspect lb\""), "{sent}");
+        assert!(text.ends_with("run: quorate task run -override-guard lb\""), "{sent}");
     }
     assert!(!sent.is_empty());
     site.end();
@@ -305,4 +307,135 @@ fn a_guard_keeps_its_instances_after_a_harmless_edit_and_after_a_rollback() {
     assert!(String::from_utf8_lossy(&rollback.stderr).contains("missing instances stay on the device"), "{rollback:?}");
     add(4);
     site.end();
+}
+
+/// Returns the IDs that a command saved in this file.
+fn saved_ids(device: &Path) -> Vec<String> {
+    let input: Value = serde_json::from_slice(&fs::read(device).unwrap_or_default()).unwrap_or_default();
+    let instances = input["services"].as_object().into_iter().flat_map(|services| services.values());
+    instances.map(|instance| instance["id"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Starts three agents with a task that has no guard keys, and saves the instances of `web` and `db` in `device`.
+fn site_with_default_guard(consul: &Consul) -> Site {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let command = json!(["sh", "-c", "cat > $0.next && mv $0.next $0", site.path().join("device")]);
+    site.shape.more = format!(
+        "consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\ntask {{\n name = \"t\"\n command = {command}\n \
+         condition \"services\" {{ names = [\"web\", \"db\"] }}\n}}\n",
+        consul.address()
+    );
+    site.bootstrap();
+    site.wait_all_succeeded(0);
+    site
+}
+
+#[test]
+fn by_default_a_failing_last_instance_stays_until_it_is_deregistered() {
+    let consul = Consul::start();
+    consul.register("web", "w1", "10.0.0.1");
+    let site = site_with_default_guard(&consul);
+    let device = site.path().join("device");
+    consul.check("w1", "critical");
+    site[0].wait_log("guard: no instance is available, and the last one fails its health checks");
+    site[0].kill();
+    site[1].wait_log("guard: no instance is available, and the last one fails its health checks");
+    assert_eq!(saved_ids(&device), ["w1"]);
+    consul.deregister("w1");
+    until("the device is emptied", || saved_ids(&device).is_empty());
+    site.end();
+}
+
+#[test]
+fn after_consul_loses_its_data_the_first_service_to_return_removes_no_other() {
+    let mut consul = Consul::on_disk(&json!({}), None);
+    for _ in 0..30 {
+        consul.put_key("raises-the-index", "");
+        consul.delete_key("raises-the-index");
+    }
+    consul.register("web", "w1", "10.0.0.1");
+    consul.register("db", "d1", "10.0.0.2");
+    let site = site_with_default_guard(&consul);
+    let device = site.path().join("device");
+    consul.stop();
+    consul.lose_data();
+    consul.restart();
+    site[0].wait_log("Consul's index went backward");
+    consul.register("web", "w1", "10.0.0.1");
+    consul.register("web", "w2", "10.0.0.3");
+    until("the other service stays", || saved_ids(&device) == ["w1", "w2", "d1"]);
+    site[0].kill();
+    site[1].wait_log("Consul's index went backward");
+    consul.register("db", "d2", "10.0.0.4");
+    until("the wait ends with its cause", || saved_ids(&device) == ["w1", "w2", "d2"]);
+    site.end();
+}
+
+#[test]
+fn a_snapshot_restore_in_consul_removes_no_instance() {
+    let consul = Consul::on_disk(&json!({}), None);
+    let sandbox = Sandbox::new();
+    let snapshot = |verb: &str| {
+        let mut command = Command::new(test_support::consul::binary());
+        command.args(["snapshot", verb, "-http-addr", &consul.address()]).arg(sandbox.path("snapshot"));
+        assert!(command.output().unwrap().status.success(), "{verb}");
+    };
+    let register = |id: &str| {
+        let service = json!({"Service": "web", "ID": id});
+        consul.put("catalog/register", &json!({"Node": "n2", "Address": "10.0.0.1", "Service": service}));
+    };
+    register("w1");
+    snapshot("save");
+    register("w2");
+    let site = site_with_default_guard(&consul);
+    snapshot("restore");
+    until("the task waits", || site[0].get("/v1/cluster/tasks").unwrap().body.contains("index went backward"));
+    assert_eq!(saved_ids(&site.path().join("device")), ["w1", "w2"]);
+    site.end();
+}
+
+#[test]
+fn a_task_that_is_created_under_a_guard_exists_and_waits() {
+    let consul = Consul::start();
+    consul.register("web", "w1", "10.0.0.1");
+    let mut site = Site::new(1, "calm", "1h", Vec::new());
+    site.shape.more = format!("consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\n", consul.address());
+    site.bootstrap();
+    let device = site.path().join("device");
+    let task = json!({"task": {"name": "t", "command": ["sh", "-c", "cat > $0", device], "min_instances": 2,
+        "condition": {"services": {"names": ["web"], "weights": true}}}});
+    let created = site[0].send("POST", "/v1/tasks?run=now", Some(&task)).unwrap();
+    assert!(created.status == 409 && created.body.contains("-override-guard t"), "{}", created.body);
+    assert!(site[0].get("/v1/tasks/t").unwrap().status == 200 && !device.exists());
+    consul.register("web", "w2", "10.0.0.2");
+    until("it runs by itself", || saved_ids(&device) == ["w1", "w2"]);
+    assert!(fs::read_to_string(&device).unwrap().contains(r#""weights":true"#));
+    site.end();
+}
+
+#[test]
+fn once_fails_below_min_instances_unless_it_overrides_the_guard() {
+    let consul = Consul::start();
+    for (id, status) in [("w1", "warning"), ("w2", "critical")] {
+        consul.register("web", id, "10.0.0.1");
+        consul.check(id, status);
+    }
+    until("the catalog has both statuses", || {
+        let checks = consul.get("health/checks/web").to_string();
+        checks.contains("warning") && checks.contains("critical")
+    });
+    let sandbox = Sandbox::new();
+    let config = format!(
+        "consul {{ address = \"{}\" }}\ntask {{\n name = \"t\"\n command = {}\n min_instances = 2\n \
+         condition \"services\" {{\n names = [\"web\"]\n filter = \"Checks.Status != critical\"\n }}\n}}\n",
+        consul.address(),
+        json!(["sh", "-c", "cat > $0", sandbox.path("device")])
+    );
+    sandbox.file("once.hcl", config);
+    let output = sandbox.run(&["start", "-config-file", "once.hcl", "-once"]);
+    assert!(!output.status.success() && stderr(&output).contains("min_instances is 2"), "{output:?}");
+    assert!(!sandbox.path("device").exists());
+    let output = sandbox.run(&["start", "-config-file", "once.hcl", "-once", "-override-guard"]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(saved_ids(&sandbox.path("device")), ["w1"]);
 }

@@ -44,7 +44,9 @@ fn a_guarded_task_is_behind_in_api_metrics_and_notifications_until_a_requested_r
     site.wait_all_succeeded(0);
     until("it is in sync", || task(&site, 2)["sync"]["state"] == "in-sync");
     consul.deregister("w2");
-    until("a notice names the command", || read(&site, "notices").ends_with("run: quorate task inspect t\n"));
+    until("a notice names the command", || {
+        read(&site, "notices").ends_with("run: quorate task run -override-guard t\n")
+    });
     let sync = task(&site, 2)["sync"].clone();
     assert_eq!((&sync["reason"]["name"], &sync["needs_person"]), (&json!("guard"), &json!(true)));
 
@@ -55,7 +57,7 @@ fn a_guarded_task_is_behind_in_api_metrics_and_notifications_until_a_requested_r
         (|| site[1].get("/metrics").unwrap().body, "behind_since_timestamp_seconds{task=\"t\",reason=\"guard\"}");
     assert!(metrics().contains(series), "{}", metrics());
 
-    let answer: Value = site[2].send("POST", "/v1/tasks/t/run", None).unwrap().json();
+    let answer: Value = site[2].send("POST", "/v1/tasks/t/run?override_guard=true", None).unwrap().json();
     until("a second notice comes", || read(&site, "notices").ends_with("in-sync task t is in sync again\n"));
     assert!(!metrics().contains(series) && metrics().contains("quorate_time_to_sync_seconds_count 1"), "{}", metrics());
 
@@ -177,8 +179,8 @@ fn a_new_revision_and_a_tripped_guard_are_reported_and_resolved_while_paused() {
     until("the new revision waits", || sync()["reason"]["name"] == "paused");
     assert_eq!(agent.call("POST", "tasks/t/run", None).0, 409, "no obstacle names this command");
     consul.deregister("w2");
-    until("the guard is shown", || sync()["reason"]["command"] == "quorate task run t");
-    assert_eq!(agent.call("POST", "tasks/t/run", None).0, 202);
+    until("the guard is shown", || sync()["reason"]["command"] == "quorate task run -override-guard t");
+    assert_eq!(agent.call("POST", "tasks/t/run?override_guard=true", None).0, 202);
     until("only the pause is left", || sync()["reason"]["name"] == "paused");
     assert_eq!(fs::read_to_string(&device).unwrap(), "80");
     assert!(agent.call("POST", "cluster/resume", None).0 < 300);

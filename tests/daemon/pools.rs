@@ -79,18 +79,20 @@ fn a_guard_ignores_stale_instances_and_an_override_says_what_it_removes() {
     list(&sandbox, "fra", &[]);
     until("the guard blocks the task", || report(&site)["sync"]["reason"]["name"] == "guard");
     let reason = &report(&site)["sync"]["reason"];
-    assert!(reason["text"].as_str().unwrap().contains("overrides the guard"), "{reason}");
-    assert_eq!(reason["command"], "quorate task run lb");
+    assert!(reason["text"].as_str().unwrap().contains("An override removes 1 missing instance"), "{reason}");
+    assert_eq!(reason["command"], "quorate task run -override-guard lb");
     assert_eq!(device(&sandbox), ["f1", "a1", "a2"]);
 
-    assert!(succeed(&site, &["task", "run", "-wait", "lb"]).contains("guard and removes 1 instance."));
+    assert!(
+        succeed(&site, &["task", "run", "-override-guard", "-wait", "lb"]).contains("guard and removes 1 instance.")
+    );
     assert_eq!(device(&sandbox), ["a1", "a2"]);
-    assert!(!succeed(&site, &["task", "run", "lb"]).contains("guard"));
+    assert!(!succeed(&site, &["task", "run", "-override-guard", "lb"]).contains("guard"));
     site.end();
 }
 
 #[test]
-fn enabling_a_task_says_that_it_overrides_the_guard() {
+fn enabling_a_task_overrides_no_guard() {
     let (sandbox, site) = start();
     let enable = ["task", "enable", "-auto-approve", "lb"];
     succeed(&site, &["task", "disable", "lb"]);
@@ -98,8 +100,10 @@ fn enabling_a_task_says_that_it_overrides_the_guard() {
     list(&sandbox, "fra", &[]);
     until("the guard blocks the task", || report(&site)["sync"]["reason"]["name"] == "guard");
     succeed(&site, &["task", "disable", "lb"]);
-    let output = succeed(&site, &enable);
-    assert!(output.contains("overrides its guard and removes 1 missing instance"), "{output}");
+    let output = site.command(1, &enable);
+    assert!(stderr(&output).contains("409") && stderr(&output).contains("the change is stored"), "{output:?}");
+    assert!(report(&site)["enabled"] == true && device(&sandbox).len() > 1);
+    succeed(&site, &["task", "run", "-override-guard", "-wait", "lb"]);
     assert_eq!(device(&sandbox), ["a1"]);
     site.end();
 }
@@ -200,4 +204,21 @@ fn wait(site: &Site, goal: &[&str]) {
 fn device(sandbox: &Sandbox) -> Vec<String> {
     let input: Value = serde_json::from_slice(&fs::read(sandbox.path("device")).unwrap()).unwrap();
     input["services"].as_object().unwrap().keys().cloned().collect()
+}
+
+#[test]
+fn a_task_is_out_of_sync_while_two_sites_give_one_key_different_addresses() {
+    let (sandbox, site) = start();
+    let list_at = |name: &str, address: &str| {
+        let shared = json!({"id": "w1", "name": "web", "address": address, "tags": [name]});
+        sandbox.file(name, json!([shared, {"id": name, "name": "web", "address": name}]).to_string());
+    };
+    list_at("fra", "10.1.0.1");
+    list_at("ams", "10.2.0.1");
+    until("runs continue", || device(&sandbox).len() == 3 && report(&site)["sync"]["reason"]["name"] == "key-conflict");
+    let output = site.command(1, &["task", "wait", "-timeout", "2s"]);
+    assert!(!output.status.success() && (stdout(&output) + &stderr(&output)).contains("distinct IDs"), "{output:?}");
+    list_at("ams", "10.1.0.1");
+    wait(&site, &[]);
+    site.end();
 }

@@ -74,8 +74,11 @@ fn the_advised_retry_is_refused_while_a_guard_blocks_and_then_runs_a_parked_task
     balancer.wait_for_obstacle("guard");
     for step in ["resume", "pause"] {
         balancer.run(0, step);
-        let refusal = balancer.run(11, "task retry lb");
-        assert!(refusal.contains("409") && refusal.trim_end().ends_with("quorate task inspect lb"), "{refusal}");
+        for command in ["task retry lb", "task run lb", "task run -force lb"] {
+            let refusal = balancer.run(11, command);
+            assert!(refusal.contains("409") && refusal.contains("quorate task inspect lb"), "{refusal}");
+        }
+        assert_eq!(balancer.site[2].send("POST", "/v1/tasks/lb/run", None).unwrap().status, 409);
     }
     balancer.run(0, "resume");
     for command in ["status", "task list", "task show lb"] {
@@ -84,15 +87,10 @@ fn the_advised_retry_is_refused_while_a_guard_blocks_and_then_runs_a_parked_task
     }
     for (exit_code, command) in [(0, "status"), (0, "task list"), (0, "task show lb"), (11, "task wait -timeout 2s")] {
         let shown = balancer.run(exit_code, command);
-        let commands: Vec<&str> =
-            shown.lines().map(str::trim).filter(|line| line.contains(": quorate task ")).collect();
-        let expected = [
-            "To preview the removals of lb: quorate task inspect lb",
-            "Only if they are intended, override the guard of lb: quorate task run lb",
-        ];
-        assert_eq!(commands, expected, "{shown}");
+        let steps = ["quorate task inspect lb", "quorate task run -override-guard lb"].map(|step| shown.find(step));
+        assert!(steps[0].is_some() && steps[0] < steps[1], "{shown}");
     }
-    balancer.site[0].wait_log("To override the guard, run: quorate task run lb");
+    balancer.site[0].wait_log("run: quorate task run -override-guard lb");
     assert_eq!(balancer.device(), ["w1", "w2"]);
 
     balancer.list(&["w1", "w3"]);

@@ -15,6 +15,7 @@
 //!   snapshots.
 //! - `files` gives each run its revision, `revisions` changes and checks revisions, and `stories` distributes
 //!   configuration files step by step.
+//! - `emptied` has each cause of an empty list, with a failover at each step.
 //! - `events` and `sync` check what leaders report, and `advice` checks that their suggested commands work.
 //! - `devices` has tasks with ordering, a target, a window and `changes`. `deployments` compares each apply with the
 //!   reviewed plan.
@@ -40,6 +41,7 @@ mod deployments;
 mod devices;
 mod editions;
 mod eligibility;
+mod emptied;
 mod events;
 mod executor;
 mod exit_reports;

@@ -55,8 +55,8 @@ fn an_instance_is_applied_only_when_a_wait_for_it_succeeds() {
     browser.wait_for("min_instances is 2");
     browser.wait_for_texts(COUNTS, &["1 pending", "4 pending removal"]);
     fs::remove_file(dir.path().join("broken")).unwrap();
-    browser.press("Run now");
     browser.press("Override guard");
+    browser.press("Override and run");
     browser.wait_for_texts(COUNTS, &["1 applied"]);
 
     browser.go(&page(&site, 0, "tasks/backup"));

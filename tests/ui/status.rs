@@ -85,14 +85,11 @@ fn running_a_guarded_task_asks_whether_to_override_the_guard() {
     open_gate(&site);
     let browser = Browser::start();
     browser.go(&page(&site, 0, "tasks/lb"));
-    let labeled = [
-        "To preview the removals: quorate task inspect lb",
-        "Only if they are intended, override the guard: quorate task run lb",
-    ];
-    browser.wait_for_texts(".problems .labeled", &labeled);
-    browser.press("Run now");
-    browser.wait_for("Override the guard of lb?");
+    browser.wait_for("quorate task inspect lb");
+    browser.wait_for("quorate task run -override-guard lb");
     browser.press("Override guard");
+    browser.wait_for("Override the guard of lb?");
+    browser.press("Override and run");
     browser.wait_for_texts("h1 .status", &["in sync"]);
 }
 
@@ -108,8 +105,8 @@ fn a_failed_task_shows_its_next_step_and_can_be_retried() {
     browser.go(&page(&site, 0, "tasks/lb"));
     browser.wait_for_texts(".problems .command", &["quorate task retry lb"]);
     std::fs::write(device, "").unwrap();
-    browser.press("Retry");
-    browser.press("Start retry");
+    browser.press("Run now");
+    browser.press("Start run");
     browser.wait_for_texts("h1 .status", &["in sync"]);
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

@@ -446,9 +446,9 @@ impl EventLoop {
         match update {
             // Stale update from a canceled watch. A new watch repeats the query.
             Update::Data { query, .. } if !self.sources.watches(&query) => {}
-            Update::Data { query, data, received_at } => {
+            Update::Data { query, data, info, received_at } => {
                 tracing::debug!(%query, took = ?received_at.elapsed(), "the tasks have new data from {}", query.source());
-                self.coordinator.handle_data(&query, &data, time());
+                self.coordinator.handle_data(&query, &data, info, time());
             }
             Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
             Update::Refreshed { query, requested_at } => self.coordinator.handle_refreshed(&query, requested_at),

@@ -44,7 +44,14 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
         problems.extend(task.stale_sources.iter().map(|source| warning(AttentionKind::StaleSource, &source.text)));
         problems.extend(task.target_warnings.iter().map(|text| warning(AttentionKind::UnreachableTarget, text)));
-        problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
+        if task
+            .sync
+            .as_ref()
+            .and_then(|sync| sync.reason.as_ref())
+            .is_none_or(|it| it.name != ObstacleKind::KeyConflict)
+        {
+            problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
+        }
         problems.extend(task.killed_listener_warning.iter().map(|text| warning(AttentionKind::KilledListener, text)));
         problems.extend(task.definition_warnings.iter().map(|text| warning(AttentionKind::Definition, text)));
     }

@@ -116,14 +116,17 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(StatusCode::ACCEPTED, &Deleted { request_id: call.id(), in_files, runs }))
 }
 
-/// `POST /v1/tasks/{name}/run`, which is not in the CTS API.
+/// `POST /v1/tasks/{name}/run[?override_guard=true]`, which is not in the CTS API.
 pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    request_run(context, call, Request::Run { caller: call.to_caller(), task: call.task()? }).await
+    if !call.flag("override_guard")? {
+        return retry(context, call).await;
+    }
+    request_run(context, call, Request::OverrideGuard { caller: call.to_caller(), task: call.task()? }).await
 }
 
 /// `POST /v1/tasks/{name}/retry`, which is not in the CTS API.
 pub(crate) async fn retry(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    request_run(context, call, Request::Retry { caller: call.to_caller(), task: call.task()? }).await
+    request_run(context, call, Request::Run { caller: call.to_caller(), task: call.task()? }).await
 }
 
 async fn request_run(context: &LeaderContext<'_>, call: &Call<'_>, request: Request) -> ApiResult {

@@ -305,7 +305,11 @@ fn flags(query: &str) -> Vec<&'static str> {
         Ok(RunMode::Inspect) => Some("run=inspect"),
         Ok(RunMode::Later) | Err(_) => None,
     };
-    ["cancel", "delete", "force"].into_iter().filter(|name| flag(query, name) == Ok(true)).chain(run).collect()
+    ["cancel", "delete", "force", "override_guard"]
+        .into_iter()
+        .filter(|name| flag(query, name) == Ok(true))
+        .chain(run)
+        .collect()
 }
 
 /// Formats the caller's identity for the audit trail, without secrets or their hashes.

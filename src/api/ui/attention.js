@@ -1,11 +1,11 @@
 // Renders the problems that the agent reports as needing attention.
 
-import { badge, h, formatTime, linkTo, subline, withCode } from "./dom.js";
+import { badge, commandLine, h, formatTime, linkTo, subline, withCode } from "./dom.js";
 import { tryGet } from "./api.js";
 import { resourceList } from "./resources.js";
 import { permissions } from "./permissions.js";
 import { suggestedRollback } from "./rollback.js";
-import { adviceCommands, advised, errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
+import { advised, errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
 
 const PAGES = { task: "tasks", state: "state" };
 /** Problem kinds that the task's status badge already conveys. */
@@ -48,7 +48,7 @@ function item(problem, pageOf, tasks) {
   const isStatus = status && STATUS_KINDS.includes(kind);
   const isLinked = PAGES[subject.kind] && subject.name !== pageOf;
   const next = [
-    adviceCommands({ ...advised(obstacle, problem.next), command }),
+    commandLine(command),
     isLinked && obstacle?.name === "approval" && linkTo("Review plan", "tasks", subject.name),
     run && linkTo("View run", "runs", run),
     suggestedRollback(subject.name, obstacle ? [obstacle] : isStatus ? task.obstacles : []),

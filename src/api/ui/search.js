@@ -1,9 +1,9 @@
 // The instance search: each task's live state, and the explanation, which queries the sources once for each search.
 
-import { badge, errorText, formatTime, h, hint, linkTo, runLink, table, withCode } from "./dom.js";
+import { badge, commandLine, errorText, formatTime, h, hint, linkTo, runLink, table, withCode } from "./dom.js";
 import { encode, tryGet } from "./api.js";
 import { suggestedRollback } from "./rollback.js";
-import { adviceCommands, advised, obstacleText } from "./status.js";
+import { advised, obstacleText } from "./status.js";
 
 /** Renders an instance's state in a task. `has` is whether the task applied it, and `listed` is whether the source still lists it. */
 function presence({ has, listed }) {
@@ -13,7 +13,7 @@ function presence({ has, listed }) {
 }
 
 function taskTable(instance, tasks) {
-  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), adviceCommands(obstacle));
+  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), commandLine(obstacle.command));
   const row = ({ name, obstacles, next, excluded, runs = [], ...state }) => ({
     key: name,
     cells: [linkTo(name, "tasks", name), presence(state), [

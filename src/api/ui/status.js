@@ -40,15 +40,7 @@ export function advised(obstacle, next) {
   const isCause = obstacle && next?.cause === obstacle.name;
   if (!isCause && !(obstacle?.name === "guard" && BEFORE_OVERRIDE.includes(next?.cause))) return obstacle;
   const text = isCause ? next.text : `${obstacle.text}. Apart from that, ${next.text}`;
-  return { ...obstacle, text, until: next.at, command: next.command, action: next.action, cause: next.cause };
-}
-
-/** Renders the command of an obstacle from `advised`. An override is labeled, and that of a guard follows an inspection. */
-export function adviceCommands({ name, cause = name, command }) {
-  const labeled = (label, text) => h("span", { class: "labeled" }, `${label}: `, commandLine(text));
-  if (command && cause === "window") return labeled("To override the window and any guard", command);
-  if (!command || cause !== "guard") return commandLine(command);
-  return [labeled("To preview the removals", `quorate task inspect ${command.split(" ").at(-1)}`), labeled("Only if they are intended, override the guard", command)];
+  return { ...obstacle, text, until: next.at, command: next.command, action: next.action };
 }
 
 /** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */
@@ -68,7 +60,7 @@ export function statusDetails(task) {
   return [
     obstacle?.text.startsWith(task.summary.reason) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
     errorLine(task.summary.error),
-    obstacle?.command && h("div", {}, adviceCommands(obstacle)),
+    obstacle?.command && h("div", {}, commandLine(obstacle.command)),
   ];
 }
 

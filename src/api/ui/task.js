@@ -12,7 +12,7 @@ import { changeCounts, planText, planView, resourceList, summaryText, summaryVie
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
-import { advised, errorLine, failedRun, statusBadge, statusOf, triggerText } from "./status.js";
+import { advised, errorLine, statusBadge, statusOf, triggerText } from "./status.js";
 import { activity, conditionText } from "./tasks.js";
 import { timeline } from "./timeline.js";
 
@@ -213,34 +213,30 @@ export function taskPage(name, initialTab, context) {
 
   const act = async (question) => { if (await confirmAndSend(question)) context.refresh(); };
 
-  /** Asks to confirm a run. It reads the task again, because the run would override a guard that has tripped since the last refresh. */
-  async function runNow() {
-    const task = (await get(`v1/cluster/tasks?task=${encode(name)}`)).body.tasks.find((one) => one.name === name);
-    const guard = task?.obstacles?.find((obstacle) => obstacle.name === "guard");
-    await act({
-      title: `Run ${name} now?`,
-      text: task?.activity.state === "running" ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
-      button: "Start run", method: "POST", path: `${path}/run`, done: `Requested a run of ${name}`,
-      ...guard && { title: `Override the guard of ${name}?`, text: `The guard has tripped: ${guard.text}.`, button: "Override guard" },
-    });
-  }
+  /** Asks to confirm a run. A leader of 0.8.0 overrides the guard for every request to `run`, so a plain one goes to `retry`. */
+  const runNow = ({ activity }) => act({
+    title: `Run ${name} now?`,
+    text: activity.state === "running" ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
+    button: "Start run", method: "POST", path: `${path}/retry`, done: `Requested a run of ${name}`,
+  });
+
+  const overrideGuard = ({ next }) => act({
+    title: `Override the guard of ${name}?`, text: `The guard has tripped: ${next.text}.`,
+    button: "Override and run", method: "POST", path: `${path}/run?override_guard=true`, done: `Requested a run of ${name}`,
+  });
 
   function buttons(task, definition, denial, refresh) {
     const button = (text, onclick, disabled) => actionButton(denial, { key: text, onclick, disabled }, text);
     const running = task.activity.state === "running";
+    const isGuarded = task.next?.cause === "guard" && task.next.actor === "operator";
     const setEnabled = (enabled) => act({
       title: `${enabled ? "Enable" : "Disable"} ${name}?`,
       text: enabled ? "The task will run when its condition triggers it." : `The task will not run until you enable it${running ? ". The active run will continue" : ""}.`,
       button: enabled ? "Enable task" : "Disable task", method: "PATCH", path, body: { enabled }, done: `${name} is ${enabled ? "enabled" : "disabled"}`,
     });
     const group = h("p", { class: "buttons actions", role: "group", "aria-label": `Actions for ${name}` },
-      // Only a leader that sends `next` has this route.
-      task.enabled && task.next && (failedRun(task) || task.next.command === `quorate task retry ${name}`) ? button("Retry", () => act({
-        title: `Retry ${name} now?`, text: "The task will run with its current inputs. A retry never overrides a guard.",
-        button: "Start retry", method: "POST", path: `${path}/retry`, done: `Requested a retry of ${name}`,
-      })) : null,
       // The agent rejects run requests for a disabled task.
-      task.enabled ? button("Run now", () => runNow().catch((error) => showError(error.message))) : null,
+      !task.enabled ? null : isGuarded ? button("Override guard", () => overrideGuard(task)) : button("Run now", () => runNow(task)),
       definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
       running ? button("Cancel run", () => cancelRun(name, task.grace).then(refresh)) : null,
       task.enabled ? button("Disable", () => setEnabled(false)) : button("Enable", () => setEnabled(true)));

@@ -2,14 +2,13 @@
 //! API.
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, SyncBody, SyncState};
+use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, SyncBody, SyncState};
 use quorate_core::task::ObstacleKind;
 use quorate_core::task::next::{Actor, NextAction};
 
 use super::super::color::{Style, clean};
 use super::super::table::{Cell, wrap};
 use super::super::time;
-use super::digest::steps::{OVERRIDE_GUARD, PREVIEW_REMOVALS};
 
 /// Returns the sync status if the task is known to be out of sync.
 pub(in crate::cli) fn out_of_sync(task: &ClusterTaskBody) -> Option<&SyncBody> {
@@ -76,29 +75,21 @@ pub(in crate::cli) fn format_advice(
         let verb = if advice.action == NextAction::PushState { "Tries again" } else { "Resumes" };
         lines.push(format!("{verb} at {} (in {})", time::format_time(at, now), time::format_duration(at - now)));
     }
-    lines.extend(command_lines(advice));
+    lines.extend(command_line(advice));
     lines
 }
 
-/// Returns the lines that each end with an advised command. An inspection comes before the override of a guard.
-pub(in crate::cli) fn command_lines(advice: &NextBody) -> Vec<String> {
-    let Some(command) = advice.command.as_deref().map(clean) else { return Vec::new() };
-    let purpose = match advice.cause.as_ref().and_then(OpenEnum::known) {
-        Some(ObstacleKind::Guard) => {
-            let task = command.rsplit(' ').next().unwrap_or_default();
-            return vec![
-                format!("{PREVIEW_REMOVALS} {task}: quorate task inspect {task}"),
-                format!("{OVERRIDE_GUARD} {task}: {command}"),
-            ];
-        }
-        _ if advice.successor.is_some() => "To try another leader",
-        _ if advice.actor == Actor::Agent => "To run it sooner",
-        cause => cause.map_or("To continue", ObstacleKind::command_purpose),
+/// Returns the line that ends with the advised command, if there is one.
+pub(in crate::cli) fn command_line(advice: &NextBody) -> Option<String> {
+    let purpose = match advice.successor {
+        Some(_) => "To try another leader",
+        None if advice.actor == Actor::Agent => "To run it sooner",
+        None => "To continue",
     };
-    vec![format!("{purpose}, run: {command}")]
+    Some(format!("{purpose}, run: {}", clean(advice.command.as_deref()?)))
 }
 
 /// Returns the advice's text, followed by its commands on their own lines.
 pub(in crate::cli) fn with_commands(advice: &NextBody) -> String {
-    std::iter::once(clean(&advice.text)).chain(command_lines(advice)).collect::<Vec<_>>().join("\n")
+    std::iter::once(clean(&advice.text)).chain(command_line(advice)).collect::<Vec<_>>().join("\n")
 }

@@ -365,7 +365,7 @@ fn two_hundred_different_problems_stay_on_one_screen_but_a_pipe_gets_all() {
 
 #[test]
 fn tasks_with_the_same_cause_show_their_own_resume_time() {
-    let mut tasks = vec![behind("t0", &guard("equal", "quorate task run t0"))];
+    let mut tasks = vec![behind("t0", &guard("equal", "quorate task run -override-guard t0"))];
     for (name, time) in [("t1", "04:05:00"), ("t2", "04:09:00")] {
         let until = format!("2026-11-23T{time}Z");
         tasks.push(behind(
@@ -375,7 +375,10 @@ fn tasks_with_the_same_cause_show_their_own_resume_time() {
     }
     let text = piped(tasks);
     assert!(text.contains("equal; resumes in 107s\nt2 ") && text.contains("equal; resumes in 5m\n"), "{text}");
-    assert!(text.contains("override the guard of t0: quorate task run t0\n"), "{text}");
+    assert!(
+        text.contains("quorate task inspect t0\nTo apply them to t0: quorate task run -override-guard t0\n"),
+        "{text}"
+    );
 }
 
 #[test]

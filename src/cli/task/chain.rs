@@ -29,7 +29,7 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, view: View) -> Strin
             let error = link.summary.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
             let advice = reason.advice(link.next.as_ref());
             table.note(style, &format!("{}{error}", advice.text), usize::MAX);
-            table.lines(style, sync::command_lines(&advice));
+            table.lines(style, sync::command_line(&advice).into_iter().collect());
         }
     }
     format!("\n{}", table.render(view))

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_api::bodies::ErrorCode;
 use quorate_api::endpoints::CREATE_TASK;
 use quorate_config::{TaskFile, task_file};
 use quorate_core::definition::spec::REDACTED;
@@ -74,7 +75,9 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let request = json!({"task": &task});
     let client = Client::without_timeout(&args.address)?;
     let to_failure = |action: &str, error: &ClientError| {
-        Failure::new(format!("unable to {action} '{display_name}'\n{}", error.to_cts_message()))
+        // A conflict can end with a command to copy, which CTS's suffix would spoil.
+        let reason = if error.has_code(ErrorCode::Conflict) { error.to_string() } else { error.to_cts_message() };
+        Failure::new(format!("unable to {action} '{display_name}'\n{reason}"))
     };
     print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
     let plan_failure = |error| to_failure("generate plan for", &error);

@@ -1,4 +1,4 @@
-//! `quorate task run` and `task retry`: requests a run, and with `-wait` follows it until it finishes.
+//! `quorate task run`: requests a run, and with `-wait` follows it until it finishes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,7 +7,6 @@ use clap::Args;
 use quorate_api::Endpoint;
 use quorate_api::bodies::{RunBody, RunText};
 use quorate_api::endpoints::{RETRY_TASK, RUN_TASK};
-use quorate_core::task::ObstacleKind;
 use quorate_core::task::report::RunResult;
 use serde_json::{Value, json};
 
@@ -23,36 +22,14 @@ use super::follow::{RequestedRun, check_not_rejected, follow};
 use super::logs;
 use super::names::{has_pattern, single_task_name};
 
-/// The command that requests the run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verb {
-    /// Overrides a tripped guard.
-    Run,
-    /// Overrides no guard.
-    Retry,
-}
-
-impl Verb {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Run => "run",
-            Self::Retry => "retry",
-        }
-    }
-
-    fn endpoint(self, name: &str, force: &Force) -> Endpoint {
-        force.apply_to(match self {
-            Self::Run => RUN_TASK.with_path_param(name),
-            Self::Retry => RETRY_TASK.with_path_param(name),
-        })
-    }
-}
-
-/// Flags of `task run` and `task retry`.
+/// Flags of `task run`.
 #[derive(Debug, Args)]
 pub(in super::super) struct RunArgs {
     #[command(flatten)]
     force: Force,
+    /// Apply the loss of instances for which the task's guard trips. Review it first with `task inspect`
+    #[arg(long)]
+    override_guard: bool,
     #[command(flatten)]
     address: Address,
     /// Stream the run's log until it finishes. Exits with 0 if the run succeeded, or 11 if it failed or needs an operator
@@ -68,16 +45,23 @@ pub(in super::super) struct RunArgs {
     names: Vec<String>,
 }
 
-pub(super) fn run(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
-    if has_pattern(&args.names) {
-        return run_all(args, verb);
+impl RunArgs {
+    fn endpoint(&self, name: &str) -> Endpoint {
+        // A leader of 0.8.0 overrides the guard for every request to `RUN_TASK`.
+        let route = if self.override_guard { RUN_TASK } else { RETRY_TASK };
+        self.force.apply_to(route.with_path_param(name).flag("override_guard", self.override_guard))
     }
-    let name = single_task_name(&args.names, verb.as_str())?;
+}
+
+pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
+    if has_pattern(&args.names) {
+        return run_all(args);
+    }
+    let name = single_task_name(&args.names, "run")?;
     let client = Client::new(&args.address)?;
     let display_name = clean(name);
-    let to_failure =
-        |error: ClientError| Failure::new(format!("unable to {} '{display_name}'\n{error}", verb.as_str()));
-    let endpoint = verb.endpoint(name, &args.force);
+    let to_failure = |error: ClientError| Failure::new(format!("unable to run '{display_name}'\n{error}"));
+    let endpoint = args.endpoint(name);
     let print_override_note = |response: &Value| {
         override_note(response).map_or(Ok(()), |note| print_message(args.json, &format!("==> {note}\n")))
     };
@@ -110,25 +94,18 @@ pub(super) fn run(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
 }
 
 /// Requests all runs before it waits for any, so that the leader decides their order.
-fn run_all(args: &RunArgs, verb: Verb) -> Result<(), Failure> {
+fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let mut guarded = Vec::new();
-    let mut batch = Batch::select(&client, &args.names, verb.as_str(), args.json, |task| {
-        if verb == Verb::Run && task.enabled && task.obstacles.iter().any(|it| it.name == ObstacleKind::Guard) {
-            guarded.push(clean(&task.name));
-        }
-        (!task.enabled).then_some("disabled")
-    })?;
-    let suffix =
-        if guarded.is_empty() { String::new() } else { format!(" and override the guard of {}", guarded.join(", ")) };
-    if !batch.confirm(&args.approval, &suffix)? {
+    let mut batch =
+        Batch::select(&client, &args.names, "run", args.json, |task| (!task.enabled).then_some("disabled"))?;
+    if !batch.confirm(&args.approval, "")? {
         return Ok(());
     }
     let requested_runs = Mutex::new(BTreeMap::new());
     let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
     batch.run_step(|name, _| {
-        let requested_run = RequestedRun::send(&client, name, verb.endpoint(name, &args.force))
-            .map_err(|error| Failure::new(error.to_string()))?;
+        let requested_run =
+            RequestedRun::send(&client, name, args.endpoint(name)).map_err(|error| Failure::new(error.to_string()))?;
         let details = override_note(&requested_run.response).map(|note| format!("    {note}\n")).unwrap_or_default();
         let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);

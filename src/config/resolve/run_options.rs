@@ -77,9 +77,6 @@ fn keeps_instances(task: &RawTask, problems: &mut Diagnostics) -> bool {
         let diagnostic = Diagnostic::error(format!("invalid `guard_mode` value {:?}", raw.value));
         let help = "while a guard trips, \"block\" stops the task, and \"keep\" withholds only the removals";
         problems.add(diagnostic.at(&raw.span, "expected \"block\" or \"keep\"").help(help));
-    } else if is_keep && task.min_instances.is_none() && task.max_change_percent.is_none() {
-        let warning = Diagnostic::warning("`guard_mode` has no effect on a task without a guard");
-        problems.add(warning.at(&raw.key, "no instance is kept").help("set `min_instances`"));
     }
     is_keep
 }

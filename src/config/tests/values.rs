@@ -47,8 +47,9 @@ fn a_malformed_expression_is_not_a_string() {
 #[test]
 fn a_consul_filter_that_admits_critical_instances_has_a_warning() {
     for (filter, expected) in [
-        ("Checks.Status != critical", 1),
-        ("Checks.Status == \"passing\" or Checks.Status == warning", 1),
+        ("Checks.Status != critical", 0),
+        ("Checks.Status != critical and a in Service.Tags", 0),
+        ("Checks.Status == \"passing\" or Checks.Status == warning", 0),
         ("(Checks.Status matches pass or a in Service.Tags) and Checks.Name == b", 1),
         ("not Checks.Status == critical", 0),
         ("not Checks.Status != passing", 0),

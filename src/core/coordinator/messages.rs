@@ -95,7 +95,10 @@ pub enum Mode {
     #[default]
     Daemon,
     /// Run every task once, then exit.
-    Once,
+    Once {
+        /// Whether a task runs even with fewer than `min_instances`.
+        overrides_guards: bool,
+    },
     /// Plan these tasks, or all tasks if the set is empty, then exit without making changes.
     Inspect(BTreeSet<TaskName>),
 }
@@ -127,8 +130,8 @@ pub enum Request {
     SetEnabled { caller: Caller, task: TaskName, enabled: bool, run: RunMode },
     /// Run a task. The response does not wait for the run.
     Run { caller: Caller, task: TaskName },
-    /// Like [`Self::Run`], without overriding the task's guards.
-    Retry { caller: Caller, task: TaskName },
+    /// Like [`Self::Run`], and accept the loss of instances for which the task's guard trips.
+    OverrideGuard { caller: Caller, task: TaskName },
     /// Run Terraform manually for a task. The response waits for the run to finish.
     Manual { caller: Caller, task: TaskName, run: ManualRun },
     /// Report that an operator is about to replace or delete a task's Terraform state. The task need not exist.
@@ -207,7 +210,7 @@ pub enum ChangeResponse {
     Manual(RunId, ManualResult),
     /// The response to [`Request::Cancel`].
     Cancelled(CancellationReport),
-    /// The response to [`Request::Run`] and [`Request::Retry`].
+    /// The response to [`Request::Run`] and [`Request::OverrideGuard`].
     RunRequested {
         /// Identifies the run.
         ticket: u64,

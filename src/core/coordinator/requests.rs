@@ -2,7 +2,7 @@
 //! wait for a run, [`manual`] the manual Terraform commands and destroy runs, and [`removals`] has `force-leave`.
 //!
 //! As in CTS, a module is initialized and validated before its task is created or enabled. With `run=now`, a new task
-//! must also run successfully first.
+//! must also run successfully first, unless its guard trips: then it is created, and its run waits.
 
 pub(super) mod callers;
 pub(super) mod context;
@@ -13,7 +13,7 @@ pub(super) mod pausing;
 pub(super) mod removals;
 pub(super) mod speculation;
 
-use self::callers::{RequestProgress, rejected_revision, start_one_off, store_request, store_request_with_loss};
+use self::callers::{RequestProgress, rejected_revision, start_one_off, store_request};
 use self::context::Context;
 use super::definitions::{self, deployments, rollout};
 use super::runs::{applied, plans};
@@ -26,7 +26,7 @@ use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange};
 use crate::registry::Source;
 use crate::rules::Rule;
-use crate::task::{AcceptedLoss, RunKind, TaskError, TaskName};
+use crate::task::{RunKind, TaskError, TaskName};
 
 /// Performs the first step of a request on the leader. On error, nothing is changed.
 pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
@@ -47,14 +47,14 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Create { caller, spec, run } => create(*spec, run, caller, cx),
         Request::Delete { caller, task } => cx.delete(&task, &caller).map(done),
         Request::SetEnabled { caller, task, enabled, run } => set_enabled(task, enabled, run, caller, cx),
-        Request::Run { caller, task } => {
-            let ticket = request_run(&task, &caller, cx)?;
+        Request::OverrideGuard { caller, task } => {
+            let ticket = request_override(&task, &caller, cx)?;
             let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
         }
-        Request::Retry { caller, task } => {
-            let ticket = request_retry(&task, &caller, cx)?;
+        Request::Run { caller, task } => {
+            let ticket = request_run(&task, &caller, cx)?;
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals: None }))
         }
@@ -84,7 +84,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             let decided_plan = cx.decide_plan(&task, plan, approved, &caller)?;
             Ok(Changed(ChangeResponse::PlanDecided(
                 decided_plan,
-                if approved { Some(request_run(&task, &caller, cx)?) } else { None },
+                if approved { Some(request_override(&task, &caller, cx)?) } else { None },
             )))
         }
         Request::Drain { caller, member, drained } => cx.drain(&member, drained, &caller).map(done),
@@ -191,8 +191,7 @@ fn set_enabled(
     if run == RunMode::Later || !enabled {
         return Ok(RequestProgress::Changed(ChangeResponse::Done));
     }
-    let ticket =
-        cx.state.tasks.requests().trigger_confirmed(&task, Some(caller.to_stored()), cx.state.time.moment())?;
+    let ticket = cx.state.tasks.requests().apply_plan(&task, Some(caller.to_stored()), cx.state.time.moment())?;
     cx.apply_force(&task, ticket);
     if was_enabled {
         retry_rejected(&task, cx);
@@ -227,22 +226,22 @@ fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
     }
 }
 
-/// Requests a run and persists the request. Returns its ticket.
-fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
+/// Requests a run that overrides a tripped guard, and persists the request. Returns its ticket.
+fn request_override(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
     cx.task(task)?;
-    let ticket = cx.state.tasks.requests().trigger(task, Some(caller.to_stored()), cx.state.time.moment())?;
+    let ticket = cx.state.tasks.requests().override_guard(task, Some(caller.to_stored()), cx.state.time.moment())?;
     store_request(task, ticket, caller, cx);
     Ok(ticket)
 }
 
-/// Like [`request_run`], for a run that overrides no guard under this leader or the next.
-fn request_retry(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
+/// Requests a run and persists the request, unless a guard blocks the task. Returns its ticket.
+fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
     cx.task(task)?;
     if let Some(guard) = cx.state.tasks.view().blocking_guard(task) {
-        return Err(ChangeError::blocked_by(task, &guard.without_override(task)));
+        return Err(ChangeError::blocked_by(task, &guard));
     }
-    let ticket = cx.state.tasks.requests().retry(task, Some(caller.to_stored()), cx.state.time.moment())?;
-    store_request_with_loss(task, ticket, Some(AcceptedLoss::Nothing), caller, cx);
+    let ticket = cx.state.tasks.requests().trigger(task, Some(caller.to_stored()), cx.state.time.moment())?;
+    store_request(task, ticket, caller, cx);
     Ok(ticket)
 }
 
@@ -256,10 +255,12 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
             rollout::check_definition(spec, state)?;
             state.admit(spec, RunKind::FirstApply, force)
         }
-        Request::Run { task, .. } | Request::Retry { task, .. } if state.tasks.view().needs_run_request(task) => {
+        Request::Run { task, .. } | Request::OverrideGuard { task, .. }
+            if state.tasks.view().needs_run_request(task) =>
+        {
             admit_decision(task, state)
         }
-        Request::Run { task, .. } | Request::Retry { task, .. } => check(task, RunKind::Apply),
+        Request::Run { task, .. } | Request::OverrideGuard { task, .. } => check(task, RunKind::Apply),
         Request::Manual {
             task, run: run @ crate::task::manual::ManualRun::Destroy { deletes_task: true, .. }, ..
         } => rollout::check_removal(task, state).and_then(|()| check(task, run.kind())),

@@ -71,7 +71,7 @@ impl State {
             tasks.enable_delegation(Assigner::new(settings.local_id.clone(), executor.clone()));
         }
         if settings.mode != Mode::Daemon {
-            tasks.start_only_one_offs();
+            tasks.start_only_one_offs(settings.mode == Mode::Once { overrides_guards: true });
         }
         Self {
             recorder: Recorder::new(settings.rules),

@@ -2,7 +2,7 @@
 //!
 //! Results are complete and sorted, so the same source state always yields equal data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,17 @@ impl Data {
     pub fn instances(&self) -> &[Instance] {
         if let Self::Services(instances) = self { instances } else { &[] }
     }
+}
+
+/// What a source knows about a result, apart from its data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResponseInfo {
+    /// Whether the change may have happened during a failure, a fall of the index or a change of the source's settings.
+    pub follows_gap: bool,
+    /// If the result is empty, the [hashed names](super::hashed_name) of the instances that fail their health checks.
+    pub failing: BTreeSet<u64>,
+    /// Consul's index for the query, or 0 if there is none.
+    pub index: u64,
 }
 
 /// A service instance as it appears in `terraform.tfvars` (as in CTS, without `cts_user_defined_meta`).

@@ -43,7 +43,7 @@ impl QueryResult {
 }
 
 /// Hashes an instance's identity. The hash is persisted, so it must be stable across versions and machines.
-pub(crate) fn hashed_name(instance: &Instance) -> u64 {
+pub fn hashed_name(instance: &Instance) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for part in [instance.name.as_bytes(), &[0], instance.key().as_bytes()] {
         hasher.update(part);

@@ -47,8 +47,7 @@ pub struct SyncRecord {
     #[serde(rename = "forced")]
     forced_request: Option<(u64, BTreeSet<String>)>,
     #[serde(skip_serializing_if = "is_default")]
-    #[serde(rename = "inspected")]
-    inspected_instances_hash: Option<u64>,
+    is_empty_on_purpose: bool,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -86,7 +85,7 @@ impl SyncRecord {
             stale: history.attempts.stale_runs.clone(),
             warning: sync.warning,
             forced_request: sync.forced_request,
-            inspected_instances_hash: sync.inspected_instances_hash,
+            is_empty_on_purpose: sync.is_empty_on_purpose,
             unknown: sync.unknown,
         }
     }
@@ -121,7 +120,7 @@ impl SyncRecord {
             warn_timer_start: self.warn_timer_start,
             warning: self.warning,
             forced_request: self.forced_request,
-            inspected_instances_hash: self.inspected_instances_hash,
+            is_empty_on_purpose: self.is_empty_on_purpose,
             unknown: self.unknown,
         };
     }

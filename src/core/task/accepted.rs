@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AcceptedLoss {
-    /// No guard was tripped at the time of the request, so the operator accepted no loss.
+    /// The request is no override, or no guard was tripped at that time.
     Nothing,
     /// The hashed names of the instances that remained at the time of the request. Guards measure further losses
     /// against them.
     Instances(BTreeSet<u64>),
-    /// Any loss is accepted, because the leader that received the request did not store the instances.
+    /// Any loss is accepted. Only releases up to 0.8.0 store this.
     Everything,
 }

@@ -53,6 +53,7 @@ impl Serialize for InputsDocument<'_> {
 pub(super) enum Field<'a> {
     Text(String),
     Number(u64),
+    Flag(bool),
     Members(&'a Value),
     Instances(Vec<Service<'a>>),
     Outputs(BTreeMap<&'a str, &'a BTreeMap<String, Value>>),
@@ -67,6 +68,13 @@ pub(super) enum EntryValue<'a> {
     Service(Service<'a>),
     Tags(&'a [String]),
     Text(&'a str),
+}
+
+impl EntryValue<'_> {
+    /// Returns the address and port of an instance.
+    pub(super) fn endpoint(&self) -> Option<(&str, u16)> {
+        if let Self::Service(Service { instance, .. }) = self { Some((&instance.address, instance.port)) } else { None }
+    }
 }
 
 impl<'a> Field<'a> {

@@ -12,7 +12,9 @@ use super::scheduler::Scheduler;
 use super::sources::Sources;
 use super::task_state::{BufferState, Moment, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
-use super::{Next, Obstacle, ObstacleKind, Outcome, RunKind, TaskName, TaskReport, Trigger, guards, keep, next};
+use super::{
+    Next, Obstacle, ObstacleKind, Outcome, RunKind, TaskName, TaskReport, Trigger, default_guard, guards, keep, next,
+};
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
@@ -37,6 +39,7 @@ pub(super) fn update(
     scheduler: &mut Scheduler,
     at: Moment,
 ) -> bool {
+    task_states.update(id, |task_state| default_guard::observe(task_state, sources));
     let keeping = keep::decide(&task_states[id], sources, holds);
     if keeping.is_some() || task_states[id].keeping.is_some() {
         task_states.update(id, |task_state| keep::store(task_state, keeping, sources, at));
@@ -86,6 +89,7 @@ impl<'g> Gate<'g> {
         obstacles.extend(self.sources.missing_input(task_state));
         obstacles.extend(self.sources.failing_query(task_state));
         obstacles.extend(guards::obstacle(task_state, self.sources));
+        obstacles.extend(task_state.conflicts.obstacle());
         obstacles.extend(self.rollout_obstacles(task_state, at));
         obstacles.extend(self.holds.obstacles(task));
         obstacles.stable_sort_by_key(|obstacle| obstacle.kind);

@@ -1,5 +1,5 @@
 //! The `min_instances` and `max_change_percent` guards, which compare a task's current instances with its last
-//! successful apply.
+//! successful apply. A task that sets neither has the [`default_guard`].
 //!
 //! A pool's stale instances may all be dead, so they do not count toward `min_instances` when a run would lower the
 //! number of live ones.
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::keep::Keeping;
 use super::sources::Sources;
 use super::task_state::{Moment, TaskState};
-use super::{AcceptedLoss, Obstacle, ObstacleKind};
+use super::{AcceptedLoss, Obstacle, ObstacleKind, default_guard};
 use crate::definition::spec::Guards;
 use crate::definition::{TaskSpec, hashed_name};
 
@@ -38,7 +38,9 @@ pub(super) fn note_release(task_state: &mut TaskState, sources: &Sources, at: Mo
 /// an input is missing.
 pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
     let spec = &task_state.definition.spec;
-    if spec.guards == Guards::default() || sources.missing_input(task_state).is_some() {
+    let is_default = default_guard::is_armed(task_state);
+    let may_trip = if is_default { sources.may_be_empty(task_state) } else { spec.guards != Guards::default() };
+    if !may_trip || sources.missing_input(task_state).is_some() {
         return None;
     }
     let success = &task_state.history.saved().last_success;
@@ -50,13 +52,14 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let replaced_count = sources.order.replaced_count(task_state.name());
     let shortage = |it: &BTreeSet<u64>| {
         if it.len() < min && !was_accepted(it) {
-            return Some(format!("only {} available and min_instances is {min}", instances_are(it.len())));
+            return Some(too_few(it.len(), min));
         }
         let live_count = too_few_live(spec, success.baseline()?, replaced_count, it, sources)?;
-        let (live, stale_count) = (instances_are(live_count), it.len() - live_count);
-        Some(format!("only {live} available and min_instances is {min}, not counting {stale_count} from stale sources"))
+        Some(format!("{}, not counting {} from stale sources", too_few(live_count, min), it.len() - live_count))
     };
-    let text = if let Some(text) = shortage(&expected) {
+    let text = if is_default && expected.is_empty() {
+        default_guard::describe(task_state, sources)
+    } else if let Some(text) = shortage(&expected) {
         text
     } else if let Some(text) = shortage(&sources.instances(spec)) {
         // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.
@@ -74,9 +77,19 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     };
     let applied = applied_names(task_state, sources);
     let consequence = consequence(task_state, expected.difference(&applied).count());
+    let effect = override_effect(task_state, applied.difference(&expected).count());
+    let task = task_state.name();
     let text =
-        format!("{text}. {consequence}. {}", override_warning(task_state, applied.difference(&expected).count()));
-    Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
+        format!("{text}. {consequence}. An override {effect}, so review it first with `quorate task inspect {task}`");
+    let obstacle = ObstacleKind::Guard.cleared_by(format!("quorate task run -override-guard {task}"), text);
+    Some(Obstacle { alerts_when_overdue: is_default, ..obstacle })
+}
+
+/// Returns why a task's instances are too few for `-once`, which compares them with no baseline.
+pub(super) fn shortage_without_baseline(spec: &TaskSpec, sources: &Sources) -> Option<String> {
+    let count = sources.instances(spec).len();
+    let min = min_instances(spec);
+    (count < min).then(|| format!("guard: {}. To apply that, add -override-guard", too_few(count, min)))
 }
 
 /// Returns the hashed names of the instances that count as present when a guard decides whether it needs an operator.
@@ -120,8 +133,9 @@ fn applied_names(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
 }
 
 /// Describes what a run that overrides a guard does to the device.
-pub(super) fn override_effect(removed_count: usize) -> String {
-    match removed_count {
+fn override_effect(task_state: &TaskState, missing_count: usize) -> String {
+    match missing_count {
+        0 if min_instances(&task_state.definition.spec) == 0 => "accepts the current instances".to_owned(),
         0 => "applies too few instances".to_owned(),
         1 => "removes 1 missing instance".to_owned(),
         count => format!("removes {count} missing instances"),
@@ -146,22 +160,9 @@ fn consequence(task_state: &TaskState, new_count: usize) -> String {
     format!("{waiting}{why_blocked}The task resumes when enough instances are back")
 }
 
-/// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
-fn override_warning(task_state: &TaskState, missing_count: usize) -> String {
-    let effect = match missing_count {
-        0 if min_instances(&task_state.definition.spec) == 0 => "accepts the current instances".to_owned(),
-        count => override_effect(count),
-    };
-    let precaution = if task_state.definition.spec.module().is_some() {
-        format!("review the plan first with `quorate task inspect {}`", task_state.name())
-    } else {
-        "use it only if that is intended".to_owned()
-    };
-    format!("`task run` overrides the guard and {effect}, so {precaution}")
-}
-
-fn instances_are(count: usize) -> String {
-    format!("{count} {}", if count == 1 { "instance is" } else { "instances are" })
+fn too_few(count: usize, min: usize) -> String {
+    let subject = if count == 1 { "instance is" } else { "instances are" };
+    format!("only {count} {subject} available and min_instances is {min}")
 }
 
 /// Returns the number of a pool's live instances if it is below both `min_instances` and their number in `baseline`.

@@ -71,7 +71,7 @@ obstacles! {
     NoOutputs = "no-outputs", stops DEVICE_RUNS, waiver None, Delay, [EndsWait];
     /// The task's first apply is waiting for an earlier task's first successful run.
     EarlierTask = "earlier-task", stops APPLIES, waiver None, Delay, [EndsWait];
-    /// `min_instances` or `max_change_percent` rejects the current inputs.
+    /// `min_instances`, `max_change_percent` or the default guard rejects the current inputs.
     Guard = "guard", stops REGULAR_RUNS, waiver AcceptLoss, Delay, [AsksForRun, RefusesRuns];
     /// The task failed too many times in a row.
     Parked = "parked", stops REGULAR_RUNS, waiver Request, Delay, [BeforeOverride, Retried, AlwaysShown];
@@ -85,6 +85,8 @@ obstacles! {
     FilesWait = "files-wait", stops NONE, waiver None, OutOfSync, [NeedsChange, AboutEdit, Partial];
     /// A query is failing, so changes go undetected. Runs use its last response.
     SourceFailing = "source-failing", stops NONE, waiver None, OutOfSync, [Partial];
+    /// Two blocks give one key different addresses or ports. Runs get the instance of the first block.
+    KeyConflict = "key-conflict", stops NONE, waiver None, OutOfSync, [NeedsChange, Partial];
 
     // The remaining kinds block no run. They describe the progress of the next run, or why none is due.
 
@@ -131,7 +133,7 @@ pub enum Tag {
     AboutEdit,
     /// The obstacle is shown as the task's activity even if no run is due.
     AlwaysShown,
-    /// The obstacle's command, if it has one, requests a run: `task retry`, or `task run` for a guard.
+    /// The obstacle's command, if it has one, requests a run.
     AsksForRun,
     /// The obstacle's next step replaces the advice to override a guard, because an override does not resolve it.
     BeforeOverride,
@@ -156,7 +158,7 @@ pub enum Waiver {
     None,
     /// Any run request bypasses the obstacle.
     Request,
-    /// A request accepts the instances that were lost up to that time: see [`AcceptedLoss`](super::AcceptedLoss).
+    /// An override accepts the instances that were lost up to that time: see [`AcceptedLoss`](super::AcceptedLoss).
     AcceptLoss,
     /// `-force` bypasses the obstacle, if it existed at the time of the request.
     Force,
@@ -194,15 +196,6 @@ impl ObstacleKind {
         self.row().tags.contains(&tag)
     }
 
-    /// Returns the words that introduce this obstacle's command. `task run` overrides a guard whatever it is run for.
-    pub fn command_purpose(self) -> &'static str {
-        match self {
-            Self::Guard => "To override the guard",
-            Self::Window => "To override the window and any guard",
-            _ => "To continue",
-        }
-    }
-
     /// Returns what allows a run to bypass this obstacle.
     pub fn waiver(self) -> Waiver {
         self.row().waiver
@@ -220,7 +213,13 @@ impl ObstacleKind {
 
     /// Creates an obstacle that clears automatically, at an unknown time.
     pub fn self_clearing(self, text: impl Into<String>) -> Obstacle {
-        Obstacle { kind: self, text: text.into(), clears_when: ClearsWhen::Automatic, suggests_rollback: false }
+        Obstacle {
+            kind: self,
+            text: text.into(),
+            clears_when: ClearsWhen::Automatic,
+            suggests_rollback: false,
+            alerts_when_overdue: false,
+        }
     }
 
     /// Creates an obstacle that an operator clears by running `command`.
@@ -240,6 +239,8 @@ pub struct Obstacle {
     pub clears_when: ClearsWhen,
     /// Whether the task's latest revision is the likely cause, so that a rollback may help.
     pub suggests_rollback: bool,
+    /// Whether the obstacle needs attention only after `warn_behind`, because it often clears without its command.
+    pub alerts_when_overdue: bool,
 }
 
 /// How an obstacle clears.
@@ -267,18 +268,6 @@ impl Obstacle {
         if let ClearsWhen::OperatorAction { command } = &self.clears_when { Some(command) } else { None }
     }
 
-    /// Replaces a guard's command with an inspection. The last words of a message are what an operator pastes, and the
-    /// override can empty a pool.
-    #[must_use]
-    pub fn without_override(self, task: &str) -> Self {
-        if self.kind != ObstacleKind::Guard || self.command().is_none() {
-            return self;
-        }
-        let inspect = format!("quorate task inspect {task}");
-        let text = self.text.trim_end_matches(&format!(" with `{inspect}`"));
-        self.kind.self_clearing(format!("{text}. To see what it would remove, run: {inspect}"))
-    }
-
     /// Whether an operator intended this wait.
     pub fn is_intentional(&self) -> bool {
         self.kind.wait_kind() == WaitKind::Intentional
@@ -290,7 +279,7 @@ impl Obstacle {
     }
 }
 
-/// Returns the command that runs a task without overriding its guards.
+/// Returns the command that runs a task again. Unlike `task run`, it overrides no guard in the CLI of 0.8.0 either.
 pub fn retry_command(task: &str) -> String {
     format!("quorate task retry {task}")
 }
@@ -303,6 +292,6 @@ impl fmt::Display for Obstacle {
             write!(f, "{}: ", self.kind.name())?;
         }
         f.write_str(&self.text)?;
-        self.command().map_or(Ok(()), |command| write!(f, ". {}, run: {command}", self.kind.command_purpose()))
+        self.command().map_or(Ok(()), |command| write!(f, ". To continue, run: {command}"))
     }
 }

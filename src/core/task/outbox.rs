@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::task::task_state::TaskState;
-use crate::task::{KeyConflict, Level, Log, ObstacleKind, Outcome, RunId, TaskName, TaskOutput};
+use crate::task::{Level, Log, ObstacleKind, Outcome, RunId, TaskName, TaskOutput};
 
 /// The outputs, oldest first.
 #[derive(Debug, Default)]
@@ -57,14 +57,6 @@ impl Outbox {
             };
         self.log(level, task_state.name(), None, text);
         true
-    }
-
-    /// Stores the key conflicts of a run that starts, and logs those that the previous run did not have.
-    pub(super) fn log_conflicts(&mut self, task_state: &mut TaskState, conflicts: Vec<KeyConflict>) {
-        for conflict in conflicts.iter().filter(|it| !task_state.last_run.conflicts.contains(it)) {
-            self.log(Level::Warn, task_state.name(), None, format!("{conflict} (first key: {:?})", conflict.example));
-        }
-        task_state.last_run.conflicts = conflicts;
     }
 
     /// Aborts a one-off run that has not started.

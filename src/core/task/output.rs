@@ -14,7 +14,7 @@ use super::manual::ManualRun;
 use super::report::{RunEvent, RunResult};
 use super::sync::OutOfSync;
 use crate::definition::fingerprint::Fingerprint;
-use crate::definition::run_data::{InputData, input_blocks, variables};
+use crate::definition::run_data::{InputBlock, InputData, input_blocks, variables};
 use crate::definition::spec::TaskSpec;
 use crate::definition::{Data, Query};
 use crate::rollout::{InstanceChanges, Outputs, OutputsByTask};
@@ -136,7 +136,7 @@ pub struct TriggerTimes {
 
 impl StartAttempt {
     /// Returns the input for a command: a JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
-    /// scheduled run, the fields of [`Inputs::document`], and `added` and `removed` for a task with `changes`.
+    /// scheduled run, `weights` if a block sets it, the fields of [`Inputs::document`], and `added` and `removed` for a task with `changes`.
     pub fn document(&self) -> InputsDocument<'_> {
         let mut fields = vec![
             ("task", Field::Text(self.task.to_string())),
@@ -145,6 +145,10 @@ impl StartAttempt {
             ("trigger", Field::Text(self.trigger.as_str().to_owned())),
         ];
         fields.extend(self.scheduled_time().map(|time| ("scheduled_time", Field::Text(time))));
+        let has_weights = |block: &InputBlock<'_>| {
+            block.rendered && matches!(block.data, InputData::Services(it) if it.has_weights())
+        };
+        fields.extend(input_blocks(&self.spec).iter().any(has_weights).then_some(("weights", Field::Flag(true))));
         fields.extend(self.inputs.document(&self.spec).0);
         InputsDocument(fields).with_changes(self.instance_changes.as_deref())
     }

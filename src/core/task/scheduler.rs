@@ -53,6 +53,8 @@ pub(super) struct Scheduler {
     pub(super) lease: Option<Epoch>,
     /// Whether only one-off runs may start, as with `-once` and `-inspect`.
     pub(super) only_one_offs: bool,
+    /// Whether `-once` has `-override-guard`.
+    pub(super) overrides_guards: bool,
     pub(super) version: ClusterVersion,
     /// The targets and windows from this agent's configuration files.
     pub(super) blocks: RolloutBlocks,
@@ -76,6 +78,7 @@ impl Scheduler {
             settings,
             lease: None,
             only_one_offs: false,
+            overrides_guards: false,
             version: ClusterVersion::default(),
             blocks: RolloutBlocks::default(),
             targets: Targets::default(),

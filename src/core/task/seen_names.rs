@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::speculative::base_task_name;
 use super::{Inputs, TaskName};
 use crate::definition::{Data, Query, TaskSpec, fingerprint};
+use crate::extensible::is_default;
 
 /// The maximum total size of the names stored per task, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -43,6 +44,12 @@ pub struct SeenNames {
     /// unknown.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub passing: BTreeSet<u64>,
+    /// The number of instances or catalog services in Consul's response.
+    #[serde(skip_serializing_if = "is_default")]
+    pub count: usize,
+    /// Consul's index for the response, or 0 if it is unknown. A lower one shows that Consul lost data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub index: u64,
 }
 
 impl SeenNames {
@@ -75,6 +82,9 @@ impl SeenNames {
         self.nodes.extend(other.nodes.iter().cloned());
         self.keys.extend(other.keys.iter().cloned());
         self.passing.extend(&other.passing);
+        self.count = self.count.max(other.count);
+        // A task that has not run since an earlier loss must not make every new leader wait.
+        self.index = [self.index, other.index].into_iter().filter(|index| *index > 0).min().unwrap_or_default();
     }
 
     /// Returns the names that are missing from `other`.
@@ -85,6 +95,7 @@ impl SeenNames {
             nodes: &self.nodes - &other.nodes,
             keys: &self.keys - &other.keys,
             passing: &self.passing - &other.passing,
+            ..Self::default()
         }
     }
 
@@ -96,12 +107,16 @@ impl SeenNames {
     }
 }
 
-/// Returns the names in these inputs, up to [`BYTES_MAX`].
-pub(crate) fn names_in_inputs(inputs: &Inputs) -> SeenNamesByQuery {
+/// Returns the names in these inputs, up to [`BYTES_MAX`]. `index_of` returns Consul's index for a query.
+pub(crate) fn names_in_inputs(inputs: &Inputs, index_of: impl Fn(&Query) -> u64) -> SeenNamesByQuery {
     let mut bytes_left = BYTES_MAX;
     let names = inputs.data.iter().map(|(query, data)| {
         let mut seen_names = SeenNames::from_data(data);
         seen_names.truncate_to(&mut bytes_left);
+        seen_names.index = index_of(query);
+        if seen_names.index > 0 {
+            seen_names.count = data.len();
+        }
         (query.clone(), seen_names)
     });
     let mut by_query: SeenNamesByQuery = names.collect();

@@ -10,10 +10,11 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
+use super::default_guard::InstanceView;
 use super::report::RunResult;
 use super::task_states::TaskStates;
 use crate::definition::fingerprint::digest;
-use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, Site, TaskSpec};
+use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, ResponseInfo, Site, TaskSpec};
 use crate::rollout::wait::Waits;
 use crate::rollout::{ChangedInputs, InstanceChanges, KeptInstances, RolloutOrder};
 use crate::task::task_state::TaskState;
@@ -31,6 +32,10 @@ pub(super) struct Sources {
     pub(super) waits: Waits,
     /// The latest response to each query.
     data: BTreeMap<Query, QueryResult>,
+    /// What the source knows about each of those responses.
+    response_infos: BTreeMap<Query, ResponseInfo>,
+    /// The queries whose next response may lack hidden instances, because an operator accepted that.
+    accepted_hidden: BTreeSet<Query>,
     /// The queries that are currently failing, and why.
     faults: BTreeMap<Query, QueryFault>,
     /// The number of times that each task's inputs have changed.
@@ -69,6 +74,23 @@ impl Sources {
         let previous = self.data.insert(query.clone(), result);
         self.waits.record_result(query, previous.as_ref().map(|it| &*it.data), data, now);
         previous.map_or(Update::First, Update::Changed)
+    }
+
+    /// Stores what the source knows about a response. Call it before [`Self::set_result`]. Returns the view that the tasks
+    /// have of the query's instances now, if the response changes it.
+    pub(super) fn set_response_info(&mut self, query: &Query, info: ResponseInfo) -> Option<InstanceView> {
+        let is_interrupted = query.lists_instances() && (info.follows_gap || !self.has_responded(query));
+        self.response_infos.insert(query.clone(), info);
+        if self.accepted_hidden.remove(query) {
+            Some(InstanceView::Continuous)
+        } else {
+            is_interrupted.then_some(InstanceView::Interrupted)
+        }
+    }
+
+    /// Counts what the next responses to these queries lack as removed on purpose.
+    pub(super) fn accept_hidden(&mut self, queries: &[Query]) {
+        self.accepted_hidden.extend(queries.iter().filter(|query| query.lists_instances()).cloned());
     }
 
     /// Stores the failing queries. Returns both the previously and the currently failing ones.
@@ -112,12 +134,16 @@ impl Sources {
     /// Drops the responses to all queries except these.
     pub(super) fn retain(&mut self, queries: &BTreeSet<Query>) {
         self.data.retain(|query, _| queries.contains(query));
+        self.response_infos.retain(|query, _| queries.contains(query));
+        self.accepted_hidden.retain(|query| queries.contains(query));
         self.waits.retain(queries);
     }
 
     /// Drops all responses, faults and active waits.
     pub(super) fn clear_results(&mut self) {
         self.data.clear();
+        self.response_infos.clear();
+        self.accepted_hidden.clear();
         self.faults.clear();
         self.waits = Waits::default();
     }
@@ -138,6 +164,17 @@ impl Sources {
     /// task last applied.
     pub(super) fn latest_result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
         self.data.get(query).or_else(|| self.order.fallback(&spec.name, query).filter(|_| spec.is_pool()))
+    }
+
+    /// Returns what the source knows about its latest response to this query.
+    pub(super) fn response_info(&self, query: &Query) -> Option<&ResponseInfo> {
+        self.response_infos.get(query)
+    }
+
+    /// Whether none of the latest responses to a task's queries has an instance.
+    pub(super) fn may_be_empty(&self, task_state: &TaskState) -> bool {
+        let mut results = task_state.definition.queries.iter().filter_map(|query| self.data.get(query));
+        results.all(|result| result.hashes.is_empty())
     }
 
     /// Whether the latest response to this query differs from `previous` in more than the output of health checks.

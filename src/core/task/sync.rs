@@ -48,8 +48,8 @@ pub struct SyncState {
     pub(crate) warning: Option<Warning>,
     /// The ticket of the latest request with `-force`, and the names of the obstacles that it bypasses.
     pub(crate) forced_request: Option<(u64, BTreeSet<String>)>,
-    /// A hash of the instances in the latest inspection of a task with guards. Cleared by the next apply.
-    pub(crate) inspected_instances_hash: Option<u64>,
+    /// Whether a leader saw the last instances leave on purpose, so that the default guard lets the task remove them.
+    pub(crate) is_empty_on_purpose: bool,
     pub(crate) unknown: UnknownFields,
 }
 
@@ -92,6 +92,7 @@ pub struct OutOfSync {
 impl OutOfSync {
     /// Whether the task needs attention: only an operator can clear the obstacle, and it is not intentional.
     pub fn needs_attention(&self) -> bool {
-        self.reason.command().is_some() && !self.reason.is_intentional()
+        let is_due = self.is_overdue || !self.reason.alerts_when_overdue;
+        self.reason.command().is_some() && !self.reason.is_intentional() && is_due
     }
 }

@@ -25,7 +25,8 @@ pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
-use super::conflicts::KeyConflict;
+use super::conflicts::Conflicts;
+use super::default_guard::InstanceView;
 use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
 use super::keep::{Keeping, KeptInputs};
@@ -35,8 +36,8 @@ use super::output::{Inputs, Trigger, TriggerTimes};
 use super::report::RunResult;
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
-use crate::definition::fingerprint::{Fingerprint, digest};
-use crate::definition::spec::{Buffer, Guards, TaskSpec};
+use crate::definition::fingerprint::Fingerprint;
+use crate::definition::spec::{Buffer, TaskSpec};
 use crate::definition::{MODULE_HASH_LEN, Query, Site};
 use crate::revision::RevisionId;
 use crate::rollout::{KeepHashes, KeptInstances};
@@ -179,6 +180,8 @@ pub(super) struct TaskState {
     pub(super) obstacles: Vec<Obstacle>,
     /// What a tripped guard with `guard_mode = "keep"` did at the last scheduling pass.
     pub(super) keeping: Option<Keeping>,
+    pub(super) instance_view: InstanceView,
+    pub(super) conflicts: Conflicts,
     /// The sites of a pool that were stale at the last scheduling pass.
     pub(super) stale_sites: Vec<Site>,
     /// The number of applied instances at the last scheduling pass, if they differ from the baseline.
@@ -272,8 +275,6 @@ pub(super) struct LastRun {
     pub(super) inherited_run_inputs: Option<Fingerprint>,
     /// A hint on how to fix this run's failure.
     pub(super) advice: Option<(RunId, String)>,
-    /// The conflicts between the `condition` blocks in the inputs of this run.
-    pub(super) conflicts: Vec<KeyConflict>,
     /// How many stalled drift checks were interrupted since the last one that finished in time.
     pub(super) stalled_checks: u32,
     /// How long this leader's latest successful run with all instances took. A repeat has no event, and incremental runs
@@ -310,6 +311,8 @@ impl TaskState {
             no_executor_reason: None,
             obstacles: Vec::new(),
             keeping: None,
+            instance_view: InstanceView::default(),
+            conflicts: Conflicts::default(),
             stale_sites: Vec::new(),
             count_with_kept: None,
             discovered_instances: None,
@@ -336,7 +339,9 @@ impl TaskState {
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {
-            self.definition.queries = spec.queries();
+            if std::mem::replace(&mut self.definition.queries, spec.queries()) != self.definition.queries {
+                self.instance_view = InstanceView::Interrupted;
+            }
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
             // Other members may match now.
@@ -691,7 +696,8 @@ impl TaskState {
         self.keeping = None;
         self.stale_sites.clear();
         self.last_run.discarded_inputs = None;
-        self.last_run.conflicts.clear();
+        self.instance_view = InstanceView::Interrupted;
+        self.conflicts = Conflicts::default();
         self.last_run.inherited_run_inputs = None;
         self.history.attempts_mut().latest.end_lease();
         self.requests.clear_pending();
@@ -745,12 +751,9 @@ impl TaskState {
             self.last_run.discarded_inputs = None;
             let changes = self.history.attempts_mut().latest.start_attempt(inputs, sources, run.attempt.number);
             run.input_changes = changes.map(Arc::new);
-            self.history.sync_mut().inspected_instances_hash = None;
         } else if run.kind == RunKind::Destroy {
             // A destroy leaves no instances, and its result matches no desired state.
             basis = AttemptBasis { results: Some(Vec::new()), ..AttemptBasis::default() };
-        } else if run.kind == RunKind::Inspect && inputs.spec.guards != Guards::default() {
-            self.history.sync_mut().inspected_instances_hash = basis.instances.as_ref().map(digest);
         }
         if !run.kind.is_one_off() {
             run.request.tickets.append(&mut self.requests.tickets);

@@ -130,8 +130,9 @@ impl Tasks {
     }
 
     /// Allows only one-off runs from now on, and runs them on this agent.
-    pub(crate) fn start_only_one_offs(&mut self) {
+    pub(crate) fn start_only_one_offs(&mut self, overrides_guards: bool) {
         self.scheduler.only_one_offs = true;
+        self.scheduler.overrides_guards = overrides_guards;
     }
 
     /// Returns a read-only view of the tasks.

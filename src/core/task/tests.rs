@@ -2,6 +2,7 @@
 
 mod cancel;
 mod data;
+mod default_guard;
 mod drift;
 mod gate;
 mod holds;
@@ -172,7 +173,7 @@ impl World {
     }
 
     fn request(&mut self, task: &str) -> Result<u64, TaskError> {
-        let result = self.tasks.requests().trigger(task, None, self.now);
+        let result = self.tasks.requests().override_guard(task, None, self.now);
         self.drain();
         result
     }

@@ -85,6 +85,12 @@ pub enum ConsulError {
         /// The error from the permission check.
         refusal: Box<ConsulError>,
     },
+    /// The response is withheld, because Consul may have lost its data.
+    #[error(
+        "Consul's index went backward and entries are missing, as after a restore or data loss; waiting up to 5 minutes \
+         for them to return"
+    )]
+    IndexFell,
     /// A service that matches a regexp cannot be read.
     #[error("service {0:?}: {1}")]
     Service(String, Box<ConsulError>),

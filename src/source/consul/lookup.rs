@@ -22,6 +22,7 @@ use super::plan::{self, CompiledQuery};
 use super::request::{Endpoint, Scope};
 use super::response::{Content, parse_with_problems};
 use super::{Client, ConsulError};
+use crate::filter::HealthFilter;
 
 /// After this time, a lookup reports what it has.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -144,8 +145,10 @@ impl Search<'_> {
         // Without a filter, this is the same response.
         let selected = self.read(endpoint(filter)).await;
         let keys = selected.as_ref().map(|selected| selected.instances.iter().map(|(one, _)| one.key()).collect_set());
+        let health_filter = HealthFilter::parse(filter);
         for (instance, problems) in matches.instances {
-            let is_excluded = keys.as_ref().is_ok_and(|keys| !keys.contains(&instance.key()));
+            let is_excluded = keys.as_ref().is_ok_and(|keys| !keys.contains(&instance.key()))
+                || health_filter.as_ref().is_some_and(|health_filter| health_filter.rejects(&instance));
             lookup.found.push(FoundInstance {
                 instance,
                 problems,

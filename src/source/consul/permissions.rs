@@ -49,13 +49,21 @@ impl Baseline {
     /// Returns the permissions for entries that are in the baseline but not in `data`, or `None` if there is no
     /// baseline.
     pub(super) fn permissions_for_lost_entries(&self, data: &Data) -> Option<Vec<Permission>> {
+        (!matches!(self, Self::Unknown)).then(|| read_permissions(&self.names().without(&SeenNames::from_data(data))))
+    }
+
+    pub(super) fn names(&self) -> Arc<SeenNames> {
         match self {
-            Self::Unknown => None,
-            Self::LastRun(names) => Some(read_permissions(&names.without(&SeenNames::from_data(data)))),
-            Self::LastResponse(old) => {
-                Some(read_permissions(&SeenNames::from_data(old).without(&SeenNames::from_data(data))))
-            }
+            Self::Unknown => Arc::default(),
+            Self::LastRun(names) => Arc::clone(names),
+            Self::LastResponse(data) => Arc::new(SeenNames { count: data.len(), ..SeenNames::from_data(data) }),
         }
+    }
+
+    /// Whether the baseline has more entries than `data`, or services or nodes that `data` is missing.
+    pub(super) fn exceeds(&self, data: &Data) -> bool {
+        let names = self.names();
+        data.len() < names.count || !names.without(&SeenNames::from_data(data)).is_empty()
     }
 }
 

@@ -50,15 +50,21 @@ pub(super) struct RequestState {
     pub(super) repeat_after: Option<Duration>,
     /// Whether to query without an index.
     pub(super) omit_index: bool,
-    /// The last request was a blocking query.
-    pub(super) was_blocking: bool,
+    /// When the wait time of the last request ends, if it was a blocking query.
+    pub(super) blocks_until: Option<Duration>,
 }
 
 impl RequestState {
-    /// Records the start of a request.
-    pub(super) fn start(&mut self, request_id: u64, is_blocking: bool, now: Duration) {
-        (self.request_id, self.started_at, self.omit_index, self.was_blocking) =
-            (Some(request_id), now, false, is_blocking);
+    /// Records the start of a request. `wait` is the wait time of a blocking query.
+    pub(super) fn start(&mut self, request_id: u64, wait: Option<Duration>, now: Duration) {
+        self.request_id = Some(request_id);
+        self.started_at = now;
+        self.omit_index = false;
+        self.blocks_until = wait.map(|wait| now + wait);
+    }
+
+    pub(super) fn was_blocking(&self) -> bool {
+        self.blocks_until.is_some()
     }
 }
 
@@ -66,6 +72,12 @@ impl RequestState {
 #[derive(Debug)]
 pub(super) struct LastResponse {
     pub(super) index: u64,
+    /// The index of the last response from a server. Unlike `index`, it outlasts a failure.
+    pub(super) server_index: u64,
+    /// Whether changes since the response may have gone unnoticed, as during a failure.
+    pub(super) has_gap: bool,
+    /// When the response last changed in such a gap.
+    pub(super) changed_in_gap_at: Option<Duration>,
     pub(super) content: Option<Content>,
     /// The start time of the last successful request.
     pub(super) requested_at: Option<Duration>,
@@ -108,6 +120,9 @@ impl EndpointState {
             priority: if content.is_none() { Priority::Urgent } else { Priority::Sweep },
             response: LastResponse {
                 index: 0,
+                server_index: 0,
+                has_gap: false,
+                changed_in_gap_at: None,
                 content,
                 requested_at: None,
                 changed_at: None,
@@ -120,7 +135,7 @@ impl EndpointState {
                 started_at: now,
                 repeat_after: None,
                 omit_index: false,
-                was_blocking: false,
+                blocks_until: None,
             },
             failures: Failures::default(),
             due: None,

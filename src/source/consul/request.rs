@@ -91,6 +91,18 @@ impl Endpoint {
         }
     }
 
+    /// For the instances of a service, the endpoint that lists all of them regardless of health and filter.
+    pub(crate) fn unfiltered(&self) -> Option<Self> {
+        let Self::Service { scope, name, .. } = self else { return None };
+        Some(Self::Service {
+            scope: scope.clone(),
+            name: name.clone(),
+            filter: String::new(),
+            passing: false,
+            weights: false,
+        })
+    }
+
     pub(crate) fn scope(&self) -> Scope {
         match self {
             Self::Service { scope, .. }

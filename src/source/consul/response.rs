@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::node_dump::NodeDump;
 use super::request::Endpoint;
+use crate::filter::HealthFilter;
 
 /// The maximum number of characters that are quoted from a check's name, output or notes.
 const QUOTED_MAX: usize = 300;
@@ -40,7 +41,13 @@ pub(crate) enum Content {
 /// Parses a response body from `endpoint`. For KV, `status` 404 means a missing key and is not an error.
 pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Content, String> {
     Ok(match endpoint {
-        Endpoint::Service { weights, .. } => Content::Service(Arc::new(parse_instances(body, *weights)?)),
+        Endpoint::Service { weights, filter, .. } => {
+            let mut instances = parse_instances(body, *weights)?;
+            if let Some(health_filter) = HealthFilter::parse(filter) {
+                instances.retain(|instance| !health_filter.rejects(instance));
+            }
+            Content::Service(Arc::new(instances))
+        }
         Endpoint::Catalog { .. } => {
             let mut names: BTreeMap<String, Option<Vec<String>>> = json(body)?;
             names.values_mut().flatten().for_each(|tags| tags.sort_unstable());

@@ -128,11 +128,11 @@ async fn forward_updates(mut receiver: mpsc::UnboundedReceiver<super::Update>, u
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, usize::MAX).await > 0 {
         batch.dedup_by(|next, previous| next.data.is_err() && previous.data.is_err());
-        for super::Update { query, data, received_at, refresh } in std::mem::take(&mut batch) {
+        for super::Update { query, data, info, received_at, refresh } in std::mem::take(&mut batch) {
             let query = Query::Consul(query);
             drop(updates.send(match (data, refresh) {
                 (Ok(_), Some(requested_at)) => Update::Refreshed { query, requested_at },
-                (Ok(data), None) => Update::Data { query, data, received_at },
+                (Ok(data), None) => Update::Data { query, data, info, received_at },
                 (Err(_), _) => Update::Health,
             }));
         }
@@ -145,8 +145,8 @@ fn as_consul_query(query: &Query) -> Option<ConsulQuery> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::definition::Data;
     use quorate_core::definition::consul_query::KvQuery;
+    use quorate_core::definition::{Data, ResponseInfo};
 
     use super::*;
 
@@ -156,7 +156,9 @@ mod tests {
         for is_ok in [false, false, false, true, true, false, false] {
             let data = is_ok.then(|| Arc::new(Data::Kv(BTreeMap::new()))).ok_or(ConsulError::Leaderless);
             let (query, received_at) = (ConsulQuery::Kv(KvQuery::default()), tokio::time::Instant::now());
-            sender.send(crate::consul::Update { query, data, received_at, refresh: None }).unwrap();
+            sender
+                .send(crate::consul::Update { query, data, info: ResponseInfo::default(), received_at, refresh: None })
+                .unwrap();
         }
         drop(sender);
         let (updates, mut forwarded) = mpsc::unbounded_channel();

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::runtime;
-use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
+use quorate_core::definition::{Data, ResponseInfo};
 use quorate_core::task::SeenNames;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -34,6 +34,8 @@ pub struct Update {
     /// The new result, or the current error. After an error, the last result remains valid and requests continue. An
     /// error is reported once, and again when its message changes.
     pub data: Result<Arc<Data>, ConsulError>,
+    /// How a new result came about.
+    pub info: ResponseInfo,
     /// When the response arrived.
     pub received_at: Instant,
     /// If set, this update repeats the last result, which is no older than the [`Watcher::refresh`] call with this
@@ -300,16 +302,23 @@ impl Driver {
                         request.abort();
                     }
                 }
-                // This fails only during runtime shutdown.
-                Output::Notification(query, data) => {
-                    drop(self.updates.send(Update { query, data, received_at: self.received_at, refresh: None }));
-                }
+                Output::Data(query, data, info) => self.send(query, Ok(data), info, None),
+                Output::Error(query, error) => self.send(query, Err(error), ResponseInfo::default(), None),
                 Output::Refreshed { query, data, requested_at } => {
-                    let update =
-                        Update { query, data: Ok(data), received_at: self.received_at, refresh: Some(requested_at) };
-                    drop(self.updates.send(update));
+                    self.send(query, Ok(data), ResponseInfo::default(), Some(requested_at));
                 }
             }
         }
+    }
+
+    fn send(
+        &self,
+        query: ConsulQuery,
+        data: Result<Arc<Data>, ConsulError>,
+        info: ResponseInfo,
+        refresh: Option<Duration>,
+    ) {
+        // This fails only during runtime shutdown.
+        drop(self.updates.send(Update { query, data, info, received_at: self.received_at, refresh }));
     }
 }

@@ -13,7 +13,8 @@
 //!
 //! # Suspicious responses are withheld
 //!
-//! A response that lost entries needs [`confirmation`], and then [`permission_check`].
+//! A response that lost entries needs [`confirmation`], and then [`permission_check`]. After an
+//! [`index_fall`], it first waits for the entries to return.
 //!
 //! # Datacenters fail independently
 //!
@@ -22,6 +23,8 @@
 
 mod confirmation;
 mod connection_limit;
+mod emptied;
+mod index_fall;
 mod invalidation;
 mod namespace;
 mod outage;
@@ -37,14 +40,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::definition::{Data, ResponseInfo};
 use quorate_core::task::SeenNames;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::confirmation::{Confirmation, ConfirmationPeriod};
 use self::connection_limit::ConnectionLimit;
+use self::emptied::Emptied;
+use self::index_fall::AwaitedQueries;
 use self::invalidation::PreviousResponse;
 use self::outage::Outages;
 use self::permission_check::WithheldResponses;
@@ -89,8 +94,10 @@ pub(super) enum Output {
     Ping(String),
     /// The request is no longer needed.
     Cancel(u64),
-    /// A new result, or an error.
-    Notification(ConsulQuery, Result<Arc<Data>, ConsulError>),
+    /// A new result.
+    Data(ConsulQuery, Arc<Data>, ResponseInfo),
+    /// A new error. The last result remains valid.
+    Error(ConsulQuery, ConsulError),
     /// The last result is no older than the refresh request.
     Refreshed { query: ConsulQuery, data: Arc<Data>, requested_at: Duration },
 }
@@ -101,8 +108,9 @@ struct QueryState {
     /// When the published result was last known to be current.
     current_at: Duration,
     confirmation: Option<Confirmation>,
-    /// When one of a regexp query's requests failed, or its index went backward, or when the token changed. Older
-    /// responses may be from a different Consul, or filtered differently.
+    emptied: Option<Emptied>,
+    /// Responses to earlier requests may be from a different Consul, or filtered differently: one of a regexp query's
+    /// requests failed, an index went backward, or the token changed.
     inconsistent_since: Option<Duration>,
 }
 
@@ -119,6 +127,8 @@ struct Queries {
     unconfirmed: BTreeSet<ConsulQuery>,
     /// Results that await a permission check.
     withheld: WithheldResponses,
+    /// Queries that may have lost entries when Consul's index fell.
+    awaited: AwaitedQueries,
     /// Queries with a pending refresh.
     refreshes: BTreeMap<ConsulQuery, refresh::Refresh>,
     /// The number of queries that have no result yet.
@@ -129,9 +139,10 @@ struct Queries {
 
 impl Queries {
     fn baseline(&self, query: &ConsulQuery) -> Baseline {
-        match self.states.get(query).and_then(|query_state| query_state.published.clone()) {
-            Some(data) => Baseline::LastResponse(data),
-            None => self.baselines.get(query).cloned().map(Baseline::LastRun).unwrap_or_default(),
+        match self.states.get(query) {
+            Some(QueryState { emptied: Some(emptied), .. }) => emptied.baseline.clone(),
+            Some(QueryState { published: Some(data), .. }) => Baseline::LastResponse(Arc::clone(data)),
+            _ => self.baselines.get(query).cloned().map(Baseline::LastRun).unwrap_or_default(),
         }
     }
 }
@@ -177,6 +188,7 @@ impl Watches {
     pub(super) fn set_baselines(&mut self, baselines: BTreeMap<ConsulQuery, SeenNames>, now: Duration) {
         for (query, baseline) in baselines {
             self.discard_withheld(&query);
+            self.stop_reading_unfiltered(&query);
             self.queries.baselines.insert(query.clone(), Arc::new(baseline));
             let Some(query_state) = self.queries.states.get_mut(&query) else { continue };
             self.queries.waiting += usize::from(std::mem::take(query_state).published.is_some());
@@ -200,6 +212,7 @@ impl Watches {
         self.queries.states.retain(|query, _| queries.contains(query));
         self.queries.baselines.retain(|query, _| queries.contains(query));
         self.queries.unconfirmed.retain(|query| queries.contains(query));
+        self.queries.awaited.retain(queries);
         self.queries.faults_changed = true;
         self.queries.waiting =
             self.queries.states.values().filter(|query_state| query_state.published.is_none()).count();
@@ -229,7 +242,7 @@ impl Watches {
                     self.queries.states.insert(query.clone(), QueryState::default());
                     new_queries.push(query);
                 }
-                Err(error) => self.outputs.push_back(Output::Notification(query, Err(error))),
+                Err(error) => self.outputs.push_back(Output::Error(query, error)),
             }
         }
         self.queries.waiting += new_queries.len();
@@ -272,6 +285,7 @@ impl Watches {
             tracing::debug!("retrying with one Consul connection per service");
             self.rebuild_watches(now);
         }
+        self.end_expired_waits(now);
         self.advance_refreshes(affected_queries, now);
         self.start_permission_checks(now);
         self.start_pings(now);
@@ -284,11 +298,11 @@ impl Watches {
             let is_blocking = endpoint_state.kind == Kind::Watch
                 && !endpoint_state.request.omit_index
                 && endpoint_state.response.index > 0;
-            let wait = if endpoint_state.request.was_blocking { BLOCKING_WAIT } else { FIRST_BLOCKING_WAIT };
+            let wait = if endpoint_state.request.was_blocking() { BLOCKING_WAIT } else { FIRST_BLOCKING_WAIT };
             let blocking = is_blocking.then_some(Blocking { index: endpoint_state.response.index, wait });
             self.schedule.set_due(&endpoint, endpoint_state, None);
             self.schedule.set_priority(&endpoint, endpoint_state, Priority::Sweep);
-            endpoint_state.request.start(ticket, is_blocking, now);
+            endpoint_state.request.start(ticket, is_blocking.then_some(wait), now);
             self.rate_limits.record_request(endpoint.datacenter(), endpoint_state.kind, now);
             self.tickets.insert(ticket, (endpoint.clone(), endpoint_state.kind));
             self.outputs.push_back(Output::Request { ticket, endpoint, blocking });
@@ -299,7 +313,8 @@ impl Watches {
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let requests = self.schedule.queues().iter().filter_map(|queue| self.next_request(queue));
         let permission_check = self.queries.withheld.next_check().map(|(due, _)| due);
-        requests.chain(permission_check).chain(self.limit.poll_timeout()).chain(self.outages.poll_timeout()).min()
+        let timers = [self.limit.poll_timeout(), self.outages.poll_timeout(), self.queries.awaited.poll_timeout()];
+        requests.chain(permission_check).chain(timers.into_iter().flatten()).min()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {
@@ -323,6 +338,7 @@ impl Watches {
             .iter()
             .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)));
         let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
+        faults.extend(self.queries.awaited.withheld().map(|query| (query.clone(), ConsulError::IndexFell)));
         let unconfirmed = self.queries.unconfirmed.iter();
         faults.extend(unconfirmed.filter_map(|query| Some((query.clone(), self.leader_check_error(query)?))));
         // A query reports the error of its first failing endpoint.
@@ -418,6 +434,8 @@ impl Watches {
             self.content(endpoint)
         });
         self.add_node_checks(&mut plan);
+        let unfiltered = self.queries.compiled.keys().flat_map(|query| self.unfiltered_endpoints(query));
+        plan.extend(unfiltered.map(|endpoint| (endpoint, Kind::Read)));
         let unused_endpoints: Vec<_> = self.endpoints.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
         for endpoint in unused_endpoints {
             self.remove(&endpoint);
@@ -434,10 +452,8 @@ impl Watches {
             self.add_endpoint(endpoint, kind, content, now);
         }
         let mut readers: BTreeMap<Endpoint, Vec<ConsulQuery>> = BTreeMap::new();
-        for (query, compiled) in &self.queries.compiled {
-            let data_sources = plan::data_endpoints(query, compiled, |endpoint| self.content(endpoint));
-            let catalog = matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query));
-            for endpoint in data_sources.into_iter().chain(catalog) {
+        for query in self.queries.compiled.keys() {
+            for endpoint in self.sources(query) {
                 readers.entry(endpoint).or_default().push(query.clone());
             }
         }
@@ -465,6 +481,7 @@ impl Watches {
         let min_interval = self.jitter(INTERVAL_MIN, 5);
         self.limit.handle_response(now);
         self.rate_limits.record_response(endpoint.datacenter());
+        let has_index_fallen = self.record_index(endpoint, &reply);
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         let is_recovered = endpoint_state.failures.attempts > 0;
         let was_unavailable = endpoint_state.failures.is_transient();
@@ -479,11 +496,19 @@ impl Watches {
         }
         let index_regressed = reply.index < endpoint_state.response.index;
         let index = endpoint_state.response.index;
+        // A snapshot restore ends blocking queries early, with their old result. Another one would sleep through the lower
+        // index that follows.
+        endpoint_state.request.omit_index |=
+            reply.index == index && endpoint_state.request.blocks_until.is_some_and(|until| now < until) && !is_lagging;
         let old = endpoint_state.response.content.clone();
         let new = if is_lagging { old.clone() } else { Some(reply.content) };
         let has_changed = old != new;
         if has_changed && old.is_some() {
             endpoint_state.response.changed_at = Some(now);
+        }
+        let follows_gap = std::mem::take(&mut endpoint_state.response.has_gap) || index_regressed;
+        if has_changed && follows_gap {
+            endpoint_state.response.changed_in_gap_at = Some(now);
         }
         // A permission change alters a response without changing its index. So does a renamed instance, and the two
         // cannot be told apart.
@@ -532,9 +557,13 @@ impl Watches {
             .filter(|_| !is_recovered && !index_regressed && !invalidates_scope)
             .map(|content| PreviousResponse { content, index });
         self.invalidate(endpoint, previous, now);
+        self.reread_unfiltered(endpoint, follows_gap, now);
         self.learn_namespace(endpoint, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
             self.rebuild_watches(now);
+        }
+        if has_index_fallen {
+            self.handle_index_fall(endpoint.datacenter(), now);
         }
         for query in self.affected_queries(endpoint, has_changed) {
             self.evaluate(&query, now);
@@ -566,6 +595,7 @@ impl Watches {
         }
         (endpoint_state.request.request_id, endpoint_state.response.index, endpoint_state.request.repeat_after) =
             (None, 0, None);
+        endpoint_state.response.has_gap = true;
         self.schedule.set_due(endpoint, endpoint_state, Some(now + wait));
         endpoint_state.failures.attempts = endpoint_state.failures.attempts.saturating_add(1);
         self.record_error(endpoint, error, now);
@@ -578,7 +608,7 @@ impl Watches {
             self.queries.faults_changed = true;
             for query in self.dependent_queries(endpoint) {
                 let error = unreadable::query_error(&query, endpoint, error);
-                self.outputs.push_back(Output::Notification(query, Err(error)));
+                self.outputs.push_back(Output::Error(query, error));
             }
         }
         if error.is_connection_limit() {
@@ -648,10 +678,17 @@ impl Watches {
         }
         let Some(compiled) = self.queries.compiled.get(query) else { return };
         let Some(data) = plan::build_result(query, compiled, |endpoint| self.content(endpoint)) else { return };
+        self.track_emptied(query, &data, now);
+        if self.awaits_lost_entries(query, &data) {
+            return self.discard_withheld(query);
+        }
+        let failing = self.failing_instances(query, &data);
         let Some(query_state) = self.queries.states.get_mut(query) else { return };
-        if query_state.published.as_deref() == Some(&data) {
+        let published_failing = query_state.emptied.iter().flat_map(|emptied| &emptied.failing);
+        if query_state.published.as_deref() == Some(&data) && published_failing.eq(&failing) {
             (query_state.confirmation, query_state.current_at) = (None, now);
             self.queries.unconfirmed.remove(query);
+            self.record_failing(query, failing);
             return self.discard_withheld(query);
         }
         if self.is_loss_confirmed(query, &data, now) {
@@ -662,6 +699,12 @@ impl Watches {
     /// Publishes a query's result. `current_at` is when the data was known to be current.
     fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current_at: Duration) {
         self.discard_withheld(query);
+        let info = ResponseInfo {
+            follows_gap: self.has_changed_in_gap(query),
+            failing: self.failing_instances(query, &data),
+            index: self.query_index(query),
+        };
+        self.record_failing(query, info.failing.clone());
         if let Some(query_state) = self.queries.states.get_mut(query) {
             let is_first = query_state.published.is_none();
             (query_state.published, query_state.confirmation, query_state.current_at) =
@@ -672,7 +715,14 @@ impl Watches {
                 self.queries.waiting = self.queries.waiting.saturating_sub(1);
             }
         }
-        self.outputs.push_back(Output::Notification(query.clone(), Ok(data)));
+        self.outputs.push_back(Output::Data(query.clone(), data, info));
+    }
+
+    /// Whether a response of this query changed unnoticed since the published result was current.
+    fn has_changed_in_gap(&self, query: &ConsulQuery) -> bool {
+        let changed_at = |endpoint: &Endpoint| self.endpoints.get(endpoint)?.response.changed_in_gap_at;
+        let current_at = self.queries.states.get(query).map(|query_state| query_state.current_at);
+        self.sources(query).iter().filter_map(changed_at).max() > current_at
     }
 
     /// Returns `time` plus a jitter of up to `1 / divisor` of it.

@@ -30,6 +30,17 @@ impl<T> Expression<T> {
         }
     }
 
+    /// Whether the expression can have this value, if the leaves without a `result` can have any.
+    pub(super) fn can_be(&self, value: bool, result: &impl Fn(&T) -> Option<bool>) -> bool {
+        let can_be = |operand: &Self| operand.can_be(value, result);
+        match (self, value) {
+            (Self::Or(operands), true) | (Self::And(operands), false) => operands.iter().any(can_be),
+            (Self::Or(operands), false) | (Self::And(operands), true) => operands.iter().all(can_be),
+            (Self::Not(operand), _) => operand.can_be(!value, result),
+            (Self::Leaf(leaf), _) => result(leaf) != Some(!value),
+        }
+    }
+
     pub(super) fn try_map<U, E>(&self, convert: fn(&T) -> Result<U, E>) -> Result<Expression<U>, E> {
         let map_operands = |operands: &[Self]| operands.iter().map(|it| it.try_map(convert)).collect::<Result<_, _>>();
         Ok(match self {

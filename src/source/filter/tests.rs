@@ -119,3 +119,21 @@ fn surprising_comparisons_get_a_warning() {
 fn mistake(text: &str) -> Option<String> {
     check_grammar(text).err().map(|error| error.problem)
 }
+
+#[test]
+fn the_worst_status_rejects_an_instance_whatever_the_other_comparisons_yield() {
+    for (text, rejected) in [
+        ("Checks.Status != critical", &["critical", "maintenance"][..]),
+        ("Checks.Status == passing and Checks.Name == web", &["warning", "critical", "maintenance"]),
+        ("not (Checks.Status == warning or a in Service.Tags)", &["warning"]),
+        ("Checks.Status == critical", &["passing", "warning"]),
+        ("Checks.Status == passing or a in Service.Tags", &[]),
+        ("Checks.Status != ``", &[]),
+        ("Service.Meta.note == `Checks.Status`", &[]),
+    ] {
+        let filter = super::HealthFilter::parse(text).unwrap();
+        let mut statuses = vec!["passing", "warning", "critical", "maintenance"];
+        statuses.retain(|status| filter.rejects(&Instance { status: (*status).to_owned(), ..Instance::default() }));
+        assert_eq!(statuses, rejected, "{text}");
+    }
+}

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Data, Instance, InventoryQuery, QueryFault, duration};
+use quorate_core::definition::{Data, Instance, InventoryQuery, QueryFault, ResponseInfo, duration};
 
 use super::lister::{Failure, InstanceList};
 use super::selection::{Selection, ServiceIndex};
@@ -37,7 +37,7 @@ const PROBE_MAX: Duration = Duration::from_mins(5);
 const PROBE_DELAY: Duration = Duration::from_secs(5);
 
 /// The queries whose results changed, with the new results.
-pub(super) type ChangedResults = Vec<(InventoryQuery, Arc<Data>)>;
+pub(super) type ChangedResults = Vec<(InventoryQuery, Arc<Data>, ResponseInfo)>;
 
 /// The settings that decide when to poll.
 #[derive(Debug, Clone, Copy, Default)]
@@ -102,6 +102,8 @@ struct PolledQuery {
     selection: Result<Selection, QueryFault>,
     watched_since: Duration,
     published: Option<Arc<Data>>,
+    /// The failing instances, if `published` is empty.
+    failing: BTreeSet<u64>,
     /// The start of the last poll whose result was accepted.
     current_at: Duration,
     /// The services that the tasks have instances of.
@@ -141,6 +143,7 @@ impl PollState {
                 selection: Selection::new(query),
                 watched_since: now,
                 published: None,
+                failing: BTreeSet::new(),
                 current_at: Duration::ZERO,
                 services,
                 pending_loss: None,
@@ -228,8 +231,14 @@ impl PollState {
         let queries = self.queries.iter_mut().filter(|(_, query_state)| query_state.watched_since <= started_at);
         queries
             .filter_map(|(query, query_state)| {
-                let instances = query_state.selection.as_ref().ok()?.select(&services);
-                Some((query.clone(), query_state.accept(&instances, started_at, confirm_at)?))
+                let selection = query_state.selection.as_ref().ok()?;
+                let instances = selection.select(&services);
+                // A terminating pod is not ready, and its `preStop` hook may be waiting for its removal.
+                let can_be_failing = instances.is_empty() && self.list.pods.is_none();
+                let failing = if can_be_failing { selection.failing(&services) } else { BTreeSet::new() };
+                let follows_gap = query_state.current_at < self.configured_at.max(self.failed_at.unwrap_or_default());
+                let data = query_state.accept(&instances, &failing, started_at, confirm_at)?;
+                Some((query.clone(), data, ResponseInfo { follows_gap, failing, index: 0 }))
             })
             .collect()
     }
@@ -357,9 +366,17 @@ impl PollState {
 impl PolledQuery {
     /// Returns the result if it is new and accepted. `confirm_at` is when a later poll may confirm a loss first seen in
     /// this one.
-    fn accept(&mut self, instances: &[&Instance], started_at: Duration, confirm_at: Duration) -> Option<Arc<Data>> {
+    fn accept(
+        &mut self,
+        instances: &[&Instance],
+        failing: &BTreeSet<u64>,
+        started_at: Duration,
+        confirm_at: Duration,
+    ) -> Option<Arc<Data>> {
         let previous_loss = self.pending_loss.take();
-        if self.published.as_ref().is_some_and(|data| data.instances().iter().eq(instances.iter().copied())) {
+        if self.failing == *failing
+            && self.published.as_ref().is_some_and(|data| data.instances().iter().eq(instances.iter().copied()))
+        {
             self.current_at = started_at;
             return None;
         }
@@ -375,6 +392,7 @@ impl PolledQuery {
             }
         }
         self.services = services;
+        self.failing.clone_from(failing);
         self.current_at = started_at;
         self.published = Some(Arc::new(Data::Services(Arc::new(instances.iter().copied().cloned().collect()))));
         self.published.clone()
@@ -411,6 +429,29 @@ mod tests {
         assert_eq!(next(&mut polls, None), (31_000, None));
         assert_eq!(next(&mut polls, Some(&[])), (61_000, None));
         assert_eq!(next(&mut polls, Some(&[])), (66_000, Some(0)));
+    }
+
+    #[test]
+    fn an_empty_result_has_its_failing_instances_and_says_whether_it_follows_a_gap() {
+        let critical = Instance { name: "web".into(), status: "critical".into(), ..Instance::default() };
+        let empty = |polls: &mut PollState, instances: &[Instance]| {
+            let mut poll = || {
+                let due = polls.poll_timeout().unwrap();
+                polls.handle_success(InstanceList::new(instances.to_vec()).unwrap(), due, due)
+            };
+            assert_eq!(poll(), [], "a second poll must confirm it");
+            let (_, _, info) = poll().remove(0);
+            (info.follows_gap, info.failing.len())
+        };
+        let gaps: [fn(&mut PollState); 3] =
+            [|_| {}, |polls| _ = next(polls, None), |polls| polls.configure(POLLED, EVERY * 2)];
+        for (index, gap) in gaps.into_iter().enumerate() {
+            let mut polls = leading();
+            next(&mut polls, Some(&["web"]));
+            assert_eq!(empty(&mut polls, std::slice::from_ref(&critical)), (false, 1));
+            gap(&mut polls);
+            assert_eq!(empty(&mut polls, &[]), (index > 0, 0));
+        }
     }
 
     #[test]
@@ -564,6 +605,6 @@ mod tests {
             return (due.as_millis(), None);
         };
         let published = polls.handle_success(list(names), due, due);
-        (due.as_millis(), published.first().map(|(_, data)| data.len()))
+        (due.as_millis(), published.first().map(|(_, data, _)| data.len()))
     }
 }

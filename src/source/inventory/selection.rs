@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Instance, InventoryQuery, QueryFault, Selector};
+use quorate_core::definition::{Instance, InventoryQuery, QueryFault, Selector, hashed_name};
 use regex::Regex;
 
 use super::lister::PASSING;
-use crate::filter::Filter;
+use crate::filter::{Filter, HealthFilter};
 use crate::regexp;
 
 /// An inventory's instances by service name.
@@ -26,6 +26,7 @@ impl<'a> ServiceIndex<'a> {
 pub struct Selection {
     services: Services,
     filter: Option<Filter>,
+    health_filter: Option<HealthFilter>,
 }
 
 #[derive(Debug)]
@@ -46,6 +47,7 @@ impl Selection {
         let filter = (!query.filter.is_empty()).then(|| Filter::compile(&query.filter)).transpose();
         Ok(Self {
             services,
+            health_filter: HealthFilter::parse(&query.filter),
             filter: filter.map_err(|error| QueryFault::new(format_args!("{error} ({})", error.advice)))?,
         })
     }
@@ -64,15 +66,29 @@ impl Selection {
     }
 
     /// Returns the matching instances. They must also be passing, unless the filter tests `Checks.Status`.
-    pub fn select<'a>(&self, ServiceIndex(index): &ServiceIndex<'a>) -> Vec<&'a Instance> {
+    pub fn select<'a>(&self, index: &ServiceIndex<'a>) -> Vec<&'a Instance> {
+        let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
+        let candidates = self.instances(index).filter(|instance| tests_status || instance.status == PASSING);
+        candidates.filter(|instance| !self.filter_rejects(instance)).collect()
+    }
+
+    /// Returns the hashed names of the instances whose failing health keeps them from being selected.
+    pub(super) fn failing(&self, index: &ServiceIndex<'_>) -> BTreeSet<u64> {
+        let is_failing = |instance: &&Instance| {
+            !matches!(instance.status.as_str(), PASSING | "maintenance")
+                && self.health_filter.as_ref().is_none_or(|health_filter| health_filter.rejects(instance))
+        };
+        self.instances(index).filter(is_failing).map(hashed_name).collect_set()
+    }
+
+    /// Returns all instances of the selected services.
+    fn instances<'a>(&self, ServiceIndex(index): &ServiceIndex<'a>) -> impl Iterator<Item = &'a Instance> + use<'a> {
         let services: Vec<&[Instance]> = match &self.services {
             Services::Named(names) => names.iter().filter_map(|name| index.get(name.as_str()).copied()).collect(),
             Services::Matching(regexp) => {
                 index.iter().filter(|(name, _)| regexp.is_match(name)).map(|(_, group)| *group).collect()
             }
         };
-        let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
-        let candidates = services.into_iter().flatten().filter(|instance| tests_status || instance.status == PASSING);
-        candidates.filter(|instance| !self.filter_rejects(instance)).collect()
+        services.into_iter().flatten()
     }
 }

@@ -143,7 +143,7 @@ impl World {
             }
             (_, Err(ChangeError::Unknown(_))) => call.response = Some((self.now, Answer::Missing)),
             // The task was enabled, and an obstacle then blocked its run.
-            (Op::Enable(_), Err(ChangeError::Conflict(reason))) if reason.contains("the requested run is waiting") => {
+            (Op::Enable(_), Err(ChangeError::Conflict(reason))) if reason.contains("the run is waiting") => {
                 call.response = Some((self.now, Answer::Done));
             }
             // The task may have been enabled for a run that failed.

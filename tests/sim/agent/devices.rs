@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quorate_core::access::ScopedRoles;
 use quorate_core::coordinator::{ChangeResponse, Request, RunMode};
+use quorate_core::definition::ResponseInfo;
 use quorate_core::definition::spec::{Condition, ModuleInput};
 use quorate_core::definition::{Cron, Data, Instance, TaskSpec};
 use quorate_core::delegation::calls::Call;
@@ -185,7 +186,9 @@ impl World {
         self.deliver_after(life, 20 * MS, move |world| {
             if world.process(life).is_some_and(|process| process.is_watching) {
                 let data = Arc::new(world.devices.data());
-                world.with_coordinator(life, |it, time| it.handle_data(&services_query(), &data, time));
+                world.with_coordinator(life, |it, time| {
+                    it.handle_data(&services_query(), &data, ResponseInfo::default(), time);
+                });
                 world.with_coordinator(life, |it, _| it.handle_refreshed(&services_query(), requested_at));
             }
         });

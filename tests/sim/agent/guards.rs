@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request, RunMode};
 use quorate_core::definition::spec::Work;
-use quorate_core::definition::{Data, Instance};
+use quorate_core::definition::{Data, Instance, ResponseInfo};
 use quorate_core::task::{Outcome, RunId, StartAttempt, Trigger};
 
 use super::checks::CheckFailure;
@@ -29,6 +29,10 @@ pub(super) struct GuardedTask {
     /// The command of the last successful run.
     applied_command: Option<Work>,
     pub(super) is_device_down: bool,
+    /// What Consul knows about its current response.
+    pub(super) info: ResponseInfo,
+    /// Whether the task has no `min_instances` to check.
+    pub(super) has_default_guard: bool,
     /// The runs whose cancellation was acknowledged.
     cancelled: BTreeSet<RunId>,
     /// The latest attempt that a leader started, and its port. `None` if it finished on its own.
@@ -109,7 +113,7 @@ impl World {
         let Some(life) = self.leader() else { return };
         let (caller, task) = (self.caller(life), GUARDED.into());
         let request = match self.rng.index(8) {
-            0..=1 => Request::Run { caller, task },
+            0..=1 => Request::OverrideGuard { caller, task },
             2 => Request::ShowInputs { task },
             n => Request::Cancel { caller, task, force: n == 3 },
         };
@@ -170,7 +174,10 @@ impl World {
         if repeats && start.trigger == Trigger::Failover && start.tickets.is_empty() {
             self.fail("cancel", format!("a take-over repeats the cancelled run as {}", start.run));
         }
-        if start.tickets.is_empty() && instances(start).len() < usize::from(MIN_INSTANCES) {
+        if start.tickets.is_empty()
+            && instances(start).len() < usize::from(MIN_INSTANCES)
+            && !self.guarded.has_default_guard
+        {
             self.fail("guard", format!("{} runs by itself with {} instances", start.run, instances(start).len()));
         }
     }

@@ -15,6 +15,7 @@ use quorate_core::commit::{CommitQueue, FinishedOperation, Freshness, ProposeErr
 use quorate_core::coordinator::{
     self, CallId, ChangeError, ChangeResponse, Coordinator, Mode, Output, PendingWork, RecoveredData, Snapshot, Time,
 };
+use quorate_core::definition::ResponseInfo;
 use quorate_core::definition::spec::Executor as Capacity;
 use quorate_core::definition::{Data, Query};
 use quorate_core::delegation::DelegationTiming;
@@ -610,14 +611,21 @@ impl World {
                 if is_down {
                     return;
                 }
-                world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
+                world.with_coordinator(life, |it, time| {
+                    it.handle_data(&scenario::query(), &data, ResponseInfo::default(), time);
+                });
                 let has_devices = world.scenario.has_devices();
                 if world.scenario.has_waits() {
                     let data = Arc::new(world.waits.data());
-                    world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
+                    world.with_coordinator(life, |it, time| {
+                        it.handle_data(&scenario::services_query(), &data, ResponseInfo::default(), time);
+                    });
                 } else if world.scenario.has_guarded() || world.scenario.is_unattended() || has_devices {
                     let data = Arc::new(if has_devices { world.devices.data() } else { world.guarded.data() });
-                    world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
+                    let info = world.guarded.info.clone();
+                    world.with_coordinator(life, |it, time| {
+                        it.handle_data(&scenario::services_query(), &data, info, time);
+                    });
                 }
             }
         });

@@ -48,7 +48,10 @@ pub(super) const DEFECTS: [(&str, Advisor); 3] = [
     }),
     ("safe advice", |task| {
         let next = LEADER(task);
-        Next { command: next.command.as_ref().map(|command| command.replace("task retry", "task run")), ..next }
+        Next {
+            command: next.command.as_ref().map(|command| command.replace("task retry", "task run -override-guard")),
+            ..next
+        }
     }),
 ];
 
@@ -109,7 +112,7 @@ impl World {
                 self.guarded.is_device_down = true;
                 self.change_instances(1);
                 self.wait_until_stable()?;
-                self.send_request(leader, Request::Run { caller, task });
+                self.send_request(leader, Request::OverrideGuard { caller, task });
             }
             6 | 7 => self.send_request(leader, Request::Pause { caller, reason: String::new(), duration: None }),
             8 => {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::ResponseInfo;
 use quorate_core::definition::consul_query::ServiceQuery;
 use quorate_core::definition::{Data, Instance, Query, QueryFault};
 
@@ -117,7 +118,7 @@ impl World {
                 world.report_health(life, &query, true);
             }
             world.process(life).unwrap().source_status.answered.insert(query.clone());
-            world.with_coordinator(life, |it, time| it.handle_data(&query, &data, time));
+            world.with_coordinator(life, |it, time| it.handle_data(&query, &data, ResponseInfo::default(), time));
             world.report_health(life, &query, true);
             if let Some(requested_at) = requested_at {
                 world.with_coordinator(life, |it, _| it.handle_refreshed(&query, requested_at));

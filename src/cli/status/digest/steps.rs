@@ -10,9 +10,6 @@ use crate::cli::time;
 use crate::cli::view::View;
 use crate::cli::wrap::width;
 
-/// The purposes of a guard's two commands. The task's name completes each.
-pub(in crate::cli) const PREVIEW_REMOVALS: &str = "To preview the removals of";
-pub(in crate::cli) const OVERRIDE_GUARD: &str = "Only if they are intended, override the guard of";
 /// If more tasks need the same command, it is shown once, with a placeholder.
 const REPEATS_MAX: usize = 2;
 /// An operator who has fixed the cause would not wait this long for the next retry.
@@ -96,10 +93,14 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
             _ if advice.successor.is_some() => "To try another leader for",
             Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
             Some(ObstacleKind::Guard) => {
-                steps.push(Step { purpose: PREVIEW_REMOVALS, task, command: format!("quorate task inspect {task}") });
-                OVERRIDE_GUARD
+                steps.push(Step {
+                    purpose: "To preview the removals of",
+                    task,
+                    command: format!("quorate task inspect {task}"),
+                });
+                "To apply them to"
             }
-            Some(ObstacleKind::Window) => "To override the window and any guard of",
+            Some(ObstacleKind::Window) => "To override the window of",
             Some(ObstacleKind::Held) => "After those checks, to release",
             Some(ObstacleKind::Failed | ObstacleKind::Parked) => "After a fix, to retry",
             Some(ObstacleKind::RevisionRejected) => "To roll back",

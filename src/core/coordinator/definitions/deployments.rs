@@ -307,13 +307,7 @@ fn store_and_run(
         deployment.outcome = DeployOutcome::NotRun(reason);
         return Ok(RequestProgress::Changed(ChangeResponse::Deployment(deployment)));
     }
-    // A pipeline may deploy at any time, even while a guard is blocking a loss of instances.
-    let mut requests = cx.state.tasks.requests();
-    let ticket = if is_upgrade(&planned.submission) {
-        requests.trigger_confirmed(task, Some(caller.to_stored()), now)?
-    } else {
-        requests.trigger_guarded(task, Some(caller.to_stored()), now)?
-    };
+    let ticket = cx.state.tasks.requests().apply_plan(task, Some(caller.to_stored()), now)?;
     store_request(task, ticket, caller, cx);
     cx.state.term.entry(task).confirmed_plan = Some(planned.into());
     deployment.ticket = Some(ticket);

@@ -249,7 +249,7 @@ impl Recovery {
                 &task,
                 ticket,
                 requested_by,
-                accepted_loss.map_or(AcceptedLoss::Everything, |(_, it)| it.clone()),
+                accepted_loss.map_or(AcceptedLoss::Nothing, |(_, it)| it.clone()),
             );
         }
 

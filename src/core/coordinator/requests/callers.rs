@@ -12,7 +12,7 @@ use crate::coordinator::{CallId, ChangeError, ChangeResponse, DeployOutcome, Dep
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
 use crate::registry::Submission;
-use crate::task::{AcceptedLoss, Next, Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
+use crate::task::{Next, Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
 
 /// The maximum number of retries for an inspection whose executor rejects it or is lost.
 const MAX_INSPECTION_RETRIES: u8 = 8;
@@ -164,13 +164,19 @@ pub(crate) fn handle_one_off_finished(
             return cx.state.tasks.process_changes(cx.state.time.moment());
         }
         OneOffPurpose::ShowPlan if plans_enabling => {
-            with_enabling_warnings(run_status.map(|()| run_result.into()), &task, cx.state).map(ChangeResponse::Plan)
+            with_enabling_warning(run_status.map(|()| run_result.into()), &task, cx.state).map(ChangeResponse::Plan)
         }
         OneOffPurpose::ShowPlan | OneOffPurpose::InspectNewest => {
             run_status.map(|()| ChangeResponse::Plan(run_result.into()))
         }
-        OneOffPurpose::Create { .. } => {
-            run_status.and(submission).and_then(|it| cx.create(&it)).map(|()| ChangeResponse::Done)
+        OneOffPurpose::Create { caller: requester, applies } => {
+            let result = run_status.and(submission).and_then(|it| cx.create(&it));
+            // A guard has turned the first run into a validation.
+            if applies && result.is_ok() && cx.state.tasks.view().history(&task).is_some_and(|it| it.count == 0) {
+                let progress = request_first_run(task, &requester, cx);
+                return respond_or_wait(caller, progress, cx.state);
+            }
+            result.map(|()| ChangeResponse::Done)
         }
         OneOffPurpose::Enable(_) if is_outdated => run_status.and(Err(ChangeError::Conflict(format!(
             "task '{task}' was not enabled because it changed during the inspection: try again"
@@ -190,22 +196,24 @@ pub(crate) fn handle_one_off_finished(
     }
 }
 
-/// Adds the effects of enabling a task that its plan does not show.
-fn with_enabling_warnings(
+/// Requests the run of a task that was created without one.
+fn request_first_run(task: TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+    let ticket = cx.state.tasks.requests().trigger(&task, Some(caller.to_stored()), cx.state.time.moment())?;
+    store_request(&task, ticket, caller, cx);
+    cx.state.tasks.process_changes(cx.state.time.moment());
+    Ok(RequestProgress::AwaitingRun(task, ticket, None))
+}
+
+/// Warns if enabling a task does not use its latest revision.
+fn with_enabling_warning(
     mut result: Result<Plan, ChangeError>,
     task: &TaskName,
     state: &State,
 ) -> Result<Plan, ChangeError> {
-    let (text, has_changes) = match &mut result {
-        Ok(plan) => (&mut plan.text, plan.changes_present),
-        Err(ChangeError::Failed(text)) => (text, false),
-        Err(_) => return result,
-    };
-    let rejection = rejected_revision(task, state)
-        .map(|number| format!("revision {number} was rejected, so enabling the task now uses an earlier one"));
-    let guard = state.tasks.view().guard_override_effect(task).filter(|_| has_changes);
-    let guard = guard.map(|effect| format!("enabling and running the task overrides its guard and {effect}"));
-    for warning in rejection.into_iter().chain(guard) {
+    if let Ok(Plan { text, .. }) | Err(ChangeError::Failed(text)) = &mut result
+        && let Some(number) = rejected_revision(task, state)
+    {
+        let warning = format!("revision {number} was rejected, so enabling the task now uses an earlier one");
         text.extend(["\n\nWarning: ", &warning]);
     }
     result
@@ -223,24 +231,14 @@ fn clean_up_one_off(task: &TaskName, cx: &mut Context<'_>) {
     cx.state.update_watches();
 }
 
-/// Stores the request for the run with this ticket.
+/// Stores the request for the run with this ticket, and the loss of instances that it accepts.
 pub(crate) fn store_request(task: &TaskName, ticket: u64, caller: &Caller, cx: &mut Context<'_>) {
-    store_request_with_loss(task, ticket, cx.state.tasks.view().accepted_loss(task).cloned(), caller, cx);
-}
-
-/// Stores a request and the loss of instances that it accepts. Without one, the next leader accepts any loss.
-pub(super) fn store_request_with_loss(
-    task: &TaskName,
-    ticket: u64,
-    loss: Option<AcceptedLoss>,
-    caller: &Caller,
-    cx: &mut Context<'_>,
-) {
     let state = &mut *cx.state;
     let requested_by = Some(caller.to_stored());
     state.term.entry(task).request_tickets.insert(ticket);
     state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, requested_by })]);
-    state.recorder.write(loss.map(|loss| ACCEPTED_LOSS.put(task, &(ticket, loss))));
+    // Without this record, a leader of 0.8.0 accepts any loss.
+    state.recorder.write([ACCEPTED_LOSS.put(task, &(ticket, state.tasks.view().accepted_loss(task).clone()))]);
     cx.apply_force(task, ticket);
 }
 
@@ -318,7 +316,7 @@ impl Waiter {
                 Err(ChangeError::Failed(format!("Unable to run the task: {reason}")))
             }
             (None, DeployOutcome::Blocked(reason)) => Err(ChangeError::Conflict(format!(
-                "the request stays pending, but the requested run is waiting: {reason}"
+                "the change is stored and the request stays pending, but the run is waiting: {reason}"
             ))),
             (None, _) => Ok(ChangeResponse::Done),
         };

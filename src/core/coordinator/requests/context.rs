@@ -180,6 +180,7 @@ impl<'a> Context<'a> {
         }
         info!(task = task.as_str(), by = caller.to_stored(), "resuming task without the data that Consul filters out");
         applied::clear_expected_names(task, &queries, self.state);
+        self.state.tasks.inputs().accept_hidden(&queries);
         let empty_expectations = queries.into_iter().map(|query| (query, SeenNames::default())).collect_map();
         self.state.recorder.defer(DeferredAction::Output(Output::ExpectNames(empty_expectations)));
         Ok(())

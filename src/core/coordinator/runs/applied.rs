@@ -48,7 +48,8 @@ pub(crate) fn recover(
 /// Stores the service, node and key names in a starting attempt's inputs, if the attempt is an apply.
 pub(crate) fn record_start(start: &StartAttempt, state: &mut State) {
     if start.kind.applies() {
-        set_seen_input_names(&start.task, seen_names::names_in_inputs(&start.inputs), state);
+        let names = seen_names::names_in_inputs(&start.inputs, |query| state.tasks.view().response_index(query));
+        set_seen_input_names(&start.task, names, state);
     }
 }
 

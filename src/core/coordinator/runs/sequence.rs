@@ -29,7 +29,7 @@ impl Sequence {
             Mode::Inspect(names) if !names.is_empty() => {
                 state.registry.tasks().into_iter().filter(|task| names.contains(&task.name)).collect()
             }
-            Mode::Once | Mode::Inspect(_) => state.registry.tasks().into(),
+            Mode::Once { .. } | Mode::Inspect(_) => state.registry.tasks().into(),
         };
         let chains = Chains::new(state.tasks.view().all_specs());
         let rank = |task: &TaskSpec| state.tasks.view().spec(&task.name).map(|spec| chains.rank(spec));
@@ -75,7 +75,7 @@ impl Sequence {
 
     /// Starts the one-off run of the next task that needs one, or finishes the sequence.
     fn start_next(&mut self, state: &mut State) {
-        let is_once = state.settings.mode == Mode::Once;
+        let is_once = matches!(state.settings.mode, Mode::Once { .. });
         while let Some(spec) = self.tasks.pop_front() {
             let task = spec.name.clone();
             let kind = match (is_once, spec.enabled) {
@@ -107,6 +107,7 @@ impl Sequence {
 }
 
 fn fail(task: &TaskName, reason: &str, state: &mut State) {
-    let error = if state.settings.mode == Mode::Once { SequenceError::Run } else { SequenceError::Inspect };
+    let error =
+        if matches!(state.settings.mode, Mode::Once { .. }) { SequenceError::Run } else { SequenceError::Inspect };
     state.recorder.defer(DeferredAction::Output(Output::Finished(Err(error(task.clone(), reason.to_owned())))));
 }

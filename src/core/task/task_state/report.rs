@@ -51,7 +51,7 @@ impl TaskState {
             agent: self.last_run.executor.clone(),
             no_executor_reason: self.missing_executor().map(ToString::to_string),
             stale_sites: self.stale_sites.clone(),
-            conflicts: self.last_run.conflicts.clone(),
+            conflicts: self.conflicts.all().to_vec(),
             killed_listeners: self.history.killed_listeners(),
             applied_instances: self.count_with_kept.or(applied.filter(|_| uses_instances).map(BTreeSet::len)),
             discovered_instances: self.discovered_instances,

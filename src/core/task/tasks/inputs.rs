@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::definition::spec::{Buffer, Condition};
-use crate::definition::{Data, Query, QueryFault, TaskSpec};
+use crate::definition::{Data, Query, QueryFault, ResponseInfo, TaskSpec};
 use crate::rollout::ChangedInputs;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::{Sources, Update};
 use crate::task::task_state::{ChangeKind, Moment, TaskState};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{MemberInput, Trigger, guards};
+use crate::task::{MemberInput, Trigger, default_guard, guards};
 
 /// How long a catalog trigger waits for related responses.
 ///
@@ -60,15 +60,20 @@ impl InputHandler<'_> {
 
     /// Handles a complete response to a query. A change triggers the tasks whose condition watches the query. Other
     /// tasks that use it receive it on their next run. The first response only unblocks tasks that were waiting for it.
-    pub(crate) fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
+    pub(crate) fn handle_data(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, at: Moment) {
+        let has_same_info = self.sources.response_info(query) == Some(&info);
+        let new_view = self.sources.set_response_info(query, info);
         let before = match self.sources.set_result(query, data, at.mono) {
-            Update::Unchanged => return,
-            Update::First => None,
+            Update::Unchanged if has_same_info && new_view.is_none() => return,
+            Update::Unchanged | Update::First => None,
             Update::Changed(before) => Some(before),
         };
         self.mark_one_offs_dirty();
         let affected = self.mark_query_users_dirty(query);
         for &id in &affected {
+            let task_state = &mut self.task_states[id];
+            task_state.instance_view = new_view.unwrap_or(task_state.instance_view);
+            default_guard::observe(task_state, self.sources);
             let spec = &self.task_states[id].definition.spec;
             // A chained task is triggered by changes to its chosen instances instead.
             let is_chained = self.sources.order.result(&spec.name, query).is_some();
@@ -82,6 +87,11 @@ impl InputHandler<'_> {
             guards::note_release(&mut self.task_states[id], self.sources, at);
         }
         self.task_states.request_scheduling();
+    }
+
+    /// Lets the default guard pass the instances that the next responses to these queries hide.
+    pub(crate) fn accept_hidden(&mut self, queries: &[Query]) {
+        self.sources.accept_hidden(queries);
     }
 
     /// Sets the queries that are currently failing, with human-readable reasons. Their last responses remain valid.

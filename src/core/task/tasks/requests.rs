@@ -3,7 +3,6 @@
 use quorate_cluster::collections::Collect as _;
 
 use super::{TaskError, completion};
-use crate::definition::fingerprint::digest;
 use crate::definition::{Fingerprint, TaskSpec};
 use crate::task::holds::Holds;
 use crate::task::manual::ManualRun;
@@ -52,70 +51,50 @@ impl RequestHandler<'_> {
     /// ticket is dropped if the lease is lost. The run does not start during a leadership transfer, so the caller must
     /// persist the request for the next leader.
     pub(crate) fn trigger(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
-        self.request(task, requested_by, |_| true, at)
-    }
-
-    /// Like [`Self::trigger`], but overrides no guard. Nor does it shorten the buffer period after a guard, during which
-    /// the remaining instances return.
-    pub(crate) fn retry(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         let id = self.task_states.existing_id(task)?;
+        // The remaining instances return during the buffer period after a guard, so a request does not shorten it.
         let after_guard =
             self.task_states[id].pending.clone().filter(|pending| pending.change == ChangeKind::GuardRelease);
-        let ticket = self.request(task, requested_by, |_| false, at)?;
+        let ticket = self.request(task, requested_by, at)?;
         if after_guard.is_some() {
             self.task_states[id].pending = after_guard;
         }
         Ok(ticket)
     }
 
-    /// Requests a run for a plan that an operator confirmed. A loss of instances is accepted only if the plan showed
-    /// it.
-    pub(crate) fn trigger_confirmed(
+    /// Like [`Self::trigger`], and accepts the loss of instances for which a guard trips now.
+    pub(crate) fn override_guard(
         &mut self,
         task: &str,
         requested_by: Option<String>,
         at: Moment,
     ) -> Result<u64, TaskError> {
-        let inspected_hash = self.task_states.history(task).and_then(|history| history.sync.inspected_instances_hash);
-        let ticket = self.request(
-            task,
-            requested_by,
-            |current_hash| inspected_hash.is_none_or(|hash| hash == current_hash),
-            at,
-        )?;
-        self.record_confirmed(task, ticket);
-        Ok(ticket)
-    }
-
-    /// Requests the run of a confirmed plan without overriding the guards.
-    pub(crate) fn trigger_guarded(
-        &mut self,
-        task: &str,
-        requested_by: Option<String>,
-        at: Moment,
-    ) -> Result<u64, TaskError> {
-        let ticket = self.request(task, requested_by, |_| false, at)?;
-        self.record_confirmed(task, ticket);
-        Ok(ticket)
-    }
-
-    /// Records that the request with this ticket applies the task's latest inspection.
-    fn record_confirmed(&mut self, task: &str, ticket: u64) {
-        if let Some(id) = self.task_states.id_by_name(task) {
-            self.task_states[id].requests.confirmed_ticket = Some(ticket);
-            self.task_states[id].history.sync_mut().inspected_instances_hash = None;
+        let ticket = self.request(task, requested_by, at)?;
+        let id = self.task_states.existing_id(task)?;
+        let task_state = &mut self.task_states[id];
+        // A request made while no guard is tripped does not override one that trips before a later attempt.
+        if guards::violation(task_state, self.sources).is_some() {
+            let remaining_instances = guards::expected_instances(task_state, self.sources);
+            task_state.requests.guard_override = Some((ticket, AcceptedLoss::Instances(remaining_instances)));
         }
+        Ok(ticket)
     }
 
-    /// Adds a run request and returns its ticket. Given the hash of the remaining instances, `accepts_loss` returns
-    /// whether the request overrides the guards.
-    fn request(
+    /// Requests the run of a plan that an operator confirmed. The task is out of sync until that run succeeds.
+    pub(crate) fn apply_plan(
         &mut self,
         task: &str,
         requested_by: Option<String>,
-        accepts_loss: impl FnOnce(u64) -> bool,
         at: Moment,
     ) -> Result<u64, TaskError> {
+        let ticket = self.request(task, requested_by, at)?;
+        let id = self.task_states.existing_id(task)?;
+        self.task_states[id].requests.confirmed_ticket = Some(ticket);
+        Ok(ticket)
+    }
+
+    /// Adds a run request and returns its ticket.
+    fn request(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         self.scheduler.lease.ok_or(TaskError::NotLeader)?;
         let id = self.task_states.existing_id(task)?;
         let task_state = &mut self.task_states[id];
@@ -124,12 +103,9 @@ impl RequestHandler<'_> {
         }
         *self.last_ticket += 1;
         task_state.requests.add([*self.last_ticket], requested_by);
-        // A request made while no guard is tripped does not override one that trips before a later attempt.
+        // The run would serve this request too, so it must not use an earlier override.
         if guards::violation(task_state, self.sources).is_some() {
-            let planned_instances = self.sources.instances(&task_state.definition.spec);
-            let remaining_instances = guards::expected_instances(task_state, self.sources);
-            task_state.requests.guard_override = accepts_loss(digest(&planned_instances))
-                .then_some((*self.last_ticket, AcceptedLoss::Instances(remaining_instances)));
+            task_state.requests.guard_override = None;
         }
         task_state.skip_backoff(at);
         if task_state.run.is_none() || task_state.is_started() {

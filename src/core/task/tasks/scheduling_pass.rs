@@ -16,7 +16,7 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, behind};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, incremental, keep, preemption, skip};
+use crate::task::{Level, ObstacleKind, Outcome, RunKind, TaskOutput, guards, incremental, keep, preemption, skip};
 
 /// One pass over the dirty tasks.
 pub(super) struct SchedulingPass<'a> {
@@ -105,7 +105,7 @@ impl SchedulingPass<'_> {
         while let Some((id, executor)) = self.scheduler.next_to_start(self.task_states, at) {
             // A run started earlier in this pass may now block the task.
             self.update_obstacles(id, at);
-            if self.task_states[id].ready_since().is_some() {
+            if self.task_states[id].ready_since().is_some() && !self.stop_guarded_first_apply(id) {
                 self.start(id, executor, at);
             }
             self.task_states.reindex(id);
@@ -118,6 +118,25 @@ impl SchedulingPass<'_> {
             self.task_states.request_scheduling();
         }
         has_selected
+    }
+
+    /// Stops a first apply whose guard trips, and returns whether there was one. With `-once`, the run fails. A task that
+    /// is being created is only validated, so that it can exist while it waits.
+    fn stop_guarded_first_apply(&mut self, id: TaskStateId) -> bool {
+        let task_state = &mut self.task_states[id];
+        let Some(one_off) = task_state.one_off.as_mut().filter(|one_off| one_off.kind == RunKind::FirstApply) else {
+            return false;
+        };
+        if !self.scheduler.only_one_offs && task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard) {
+            one_off.kind = RunKind::Prepare;
+        } else if !self.scheduler.only_one_offs || self.scheduler.overrides_guards {
+            return false;
+        } else {
+            let Some(shortage) = guards::shortage_without_baseline(&one_off.spec, self.sources) else { return false };
+            self.outbox.drop_one_off(task_state, Outcome::Failure(shortage));
+        }
+        self.task_states.request_scheduling();
+        true
     }
 
     /// Starts a ready task. If that would only repeat a canceled run, drops the trigger instead.
@@ -151,9 +170,6 @@ impl SchedulingPass<'_> {
                     (start.spec.run.keeps_instances && !is_destroy).then(|| keep::hashes(&start.spec, &start.inputs));
                 self.sources.order.begin_attempt(&start.task, start.run, is_destroy, kept, hashes);
             }
-            if start.kind.applies() {
-                self.outbox.log_conflicts(task_state, conflicts::find(&start.spec, &start.inputs));
-            }
             self.outbox.push(TaskOutput::Start(start));
         }
     }
@@ -182,7 +198,10 @@ impl SchedulingPass<'_> {
 
     /// Brings the obstacles of one task up to date. Returns whether they have changed.
     fn update_obstacles(&mut self, id: TaskStateId, at: Moment) -> bool {
-        gate::update(id, self.task_states, self.sources, self.holds, self.scheduler, at)
+        let has_other_conflicts = self.task_states.update(id, |task_state| {
+            task_state.conflicts.update(&task_state.definition.spec, self.sources, self.outbox)
+        });
+        gate::update(id, self.task_states, self.sources, self.holds, self.scheduler, at) || has_other_conflicts
     }
 
     /// Fails a run whose next attempt is blocked by a guard. Returns whether there was one.

@@ -8,7 +8,6 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 use crate::cluster::version::VersionTooOld;
-use crate::definition::spec::Guards;
 use crate::definition::{Query, TaskSpec};
 use crate::hold::Hold;
 use crate::rollout::{ClosedWindow, Outputs, RolloutBlocks};
@@ -281,17 +280,9 @@ impl<'a> TasksView<'a> {
         Some(guards::removed_count(self.task_states.get(task)?, self.sources))
     }
 
-    /// What a run does by overriding the task's guards. `None` if they accept its current inputs.
-    pub(crate) fn guard_override_effect(self, task: &str) -> Option<String> {
-        self.guarded_removals(task).map(guards::override_effect)
-    }
-
-    /// The loss of instances that an operator accepted for the next attempt. `None` if the task has no guards.
-    pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a AcceptedLoss> {
-        self.task_states
-            .get(task)
-            .filter(|task_state| task_state.definition.spec.guards != Guards::default())
-            .map(TaskState::accepted_loss)
+    /// The loss of instances that an operator accepted for the next attempt.
+    pub(crate) fn accepted_loss(self, task: &str) -> &'a AcceptedLoss {
+        self.task_states.get(task).map_or(&AcceptedLoss::Nothing, TaskState::accepted_loss)
     }
 
     // Inputs and outputs.
@@ -299,6 +290,11 @@ impl<'a> TasksView<'a> {
     /// Whether the response to this query is withheld because its source may be filtering results.
     pub(crate) fn is_result_withheld(self, query: &Query) -> bool {
         self.sources.is_result_withheld(query)
+    }
+
+    /// Consul's index for the latest response to this query, or 0 if there is none.
+    pub(crate) fn response_index(self, query: &Query) -> u64 {
+        self.sources.response_info(query).map_or(0, |info| info.index)
     }
 
     /// The inputs that a run with this definition would get now, as far as they are known.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::definition::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
-use crate::definition::{Data, Instance, Query};
+use crate::definition::{Data, Instance, Query, ResponseInfo};
 
 pub(super) fn named(name: &str) -> NamedService {
     let query = ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() };
@@ -29,7 +29,7 @@ pub(super) fn instances(ids: &[&str]) -> Data {
 
 impl World {
     pub(super) fn data(&mut self, query: &Query, data: Data) {
-        self.tasks.inputs().handle_data(query, &Arc::new(data), self.now);
+        self.tasks.inputs().handle_data(query, &Arc::new(data), ResponseInfo::default(), self.now);
         self.drain();
     }
 
@@ -259,7 +259,7 @@ fn min_instances_blocks_a_run_with_too_few_instances() {
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
     world.data(&service("web"), instances(&[]));
-    world.tasks.requests().trigger("a", None, world.now).unwrap();
+    world.tasks.requests().override_guard("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.succeed().trigger, Trigger::Services, "an operator overrules the guard");
 }
@@ -330,7 +330,7 @@ fn a_run_request_does_not_override_a_guard_for_a_later_loss() {
     world.fail(&first, "no");
     world.pass(60.0);
     assert!(world.starts.is_empty() && world.tasks.view().long_lived_obstacle("a").is_some());
-    assert_eq!(world.tasks.view().accepted_loss("a"), Some(&AcceptedLoss::Nothing));
+    assert_eq!(world.tasks.view().accepted_loss("a"), &AcceptedLoss::Nothing);
     assert_eq!(
         (world.tasks.view().has_run("a"), world.events("a")[0].is_failure(), world.served.len()),
         (false, true, 1)
@@ -378,22 +378,14 @@ fn a_guard_added_at_the_same_time_as_a_loss_blocks_the_run() {
 }
 
 #[test]
-fn a_confirmation_accepts_only_the_loss_shown_by_its_inspection() {
-    for (shown, runs) in [(&["w1"][..], 1), (&["w1", "w2"], 0)] {
-        let mut world = World::idle_leader(vec![guarded()]);
-        world.data(&service("web"), instances(&["w1", "w2", "w3"]));
-        world.succeed();
-        world.enable("a", false).unwrap();
-        world.data(&service("web"), instances(shown));
-        world.tasks.begin_one_off(guarded(), RunKind::Inspect, None, world.now).unwrap();
-        world.drain();
-        world.succeed();
-        world.data(&service("web"), instances(&["w1"]));
-        world.enable("a", true).unwrap();
-        world.tasks.requests().trigger_confirmed("a", None, world.now).unwrap();
-        world.drain();
-        assert_eq!(world.starts.len(), runs, "{shown:?}");
-    }
+fn a_confirmed_plan_overrides_no_guard() {
+    let mut world = World::idle_leader(vec![guarded()]);
+    world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+    world.succeed();
+    world.data(&service("web"), instances(&["w1"]));
+    world.tasks.requests().apply_plan("a", None, world.now).unwrap();
+    world.drain();
+    assert_eq!((world.take_starts(), world.reason("a")), (vec![], Some("guard")));
 }
 
 #[test]

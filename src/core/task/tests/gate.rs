@@ -21,7 +21,7 @@ const TABLE: &str = "
     no-outputs      x      x      x      x        .        x          x        .     x        x
     earlier-task    x      x      .      .        .        .          .        .     x        x
     target          x      x      x      x        .        x          x        .     x        x
-    guard           x      .      x      .        .        .          .        .     x        x
+    guard           x      x      x      .        .        .          .        .     x        x
     parked          x      .      x      .        .        .          .        .     .        .
     hand-over       x      x      x      x        x        x          x        x     x        x
 ";
@@ -81,7 +81,7 @@ fn cancelling_a_blocked_task_suggests_the_command_that_unblocks_it() {
     let guards = Guards { min_instances: Some(2), max_change_percent: None };
     let mut world = World::idle_leader(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));
-    for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
+    for (is_paused, command) in [(false, "quorate task run -override-guard a"), (true, "quorate resume")] {
         world.tasks.obstacles().set_pause(is_paused.then(pause));
         world.drain();
         let message = world.tasks.requests().cancel("a", "me", world.now).unwrap_err().to_string();

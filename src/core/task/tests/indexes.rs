@@ -55,12 +55,17 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         2 if yes => tasks.handle_lease_lost(),
         2 => tasks.obstacles().begin_transfer(),
         3 => tasks.inputs().handle_members(&[member(&(b % 3).to_string())], at),
-        4..=7 => tasks.inputs().handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
+        4..=7 => tasks.inputs().handle_data(
+            &query,
+            &Arc::new(instances(&["x", "y", "z"][..b % 4])),
+            crate::definition::ResponseInfo::default(),
+            at,
+        ),
         8 => tasks
             .inputs()
             .handle_faults(yes.then(|| (query, crate::definition::QueryFault::new(why()))).into_iter().collect()),
         9 => tasks.inputs().clear_results(),
-        10 | 11 => drop(tasks.requests().trigger(&task, None, at)),
+        10 | 11 => drop(tasks.requests().override_guard(&task, None, at)),
         12 => drop(tasks.definitions().set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.requests().cancel(&task, "me", at)),
         14 => tasks.obstacles().set_pause(b.is_multiple_of(4).then(pause)),

@@ -189,7 +189,7 @@ fn a_tick_puts_a_task_behind_while_a_guard_blocks_its_failover_run() {
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
     world.tasks.obstacles().set_pause(Some(pause()));
-    world.tasks.requests().trigger_confirmed("a", None, world.now).unwrap();
+    world.tasks.requests().apply_plan("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
 }

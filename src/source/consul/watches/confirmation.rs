@@ -43,7 +43,9 @@ impl Watches {
     /// Records that the endpoint failed or its index went backward, so Consul may have different data now.
     pub(super) fn mark_inconsistent(&mut self, endpoint: &Endpoint, now: Duration) {
         for query in self.dependent_queries(endpoint).into_iter().filter(|it| matches!(it, ConsulQuery::Services(_))) {
-            self.queries.states.entry(query).and_modify(|query_state| query_state.inconsistent_since = Some(now));
+            if let Some(query_state) = self.queries.states.get_mut(&query) {
+                query_state.inconsistent_since = query_state.inconsistent_since.max(Some(now));
+            }
         }
     }
 
@@ -136,7 +138,7 @@ impl Watches {
             all_confirmed = false;
             // A retry or a non-blocking request produces a response anyway, which is then checked here.
             if endpoint_state.failures.error.is_some()
-                || endpoint_state.request.request_id.is_some() && !endpoint_state.request.was_blocking
+                || endpoint_state.request.request_id.is_some() && !endpoint_state.request.was_blocking()
             {
                 continue;
             }
@@ -167,7 +169,7 @@ impl Watches {
     pub(super) fn is_streamed_loss(&self, endpoint: &Endpoint, reply: &Reply) -> bool {
         // Through a proxy, a request without an index may also reach the stream. Retrying would then loop forever.
         let was_blocking =
-            self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking);
+            self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking());
         match (self.content(endpoint), &reply.content) {
             (Some(Content::Service(old)), Content::Service(new)) if reply.is_streamed && was_blocking => {
                 let new_ids = new.iter().map(|it| (&it.node, &it.id)).collect_set();

@@ -112,6 +112,12 @@ impl Watches {
             endpoint_state.response.content = None;
             self.schedule.request(&endpoint, endpoint_state, INTERVAL_MIN, now);
         }
+        for (endpoint, endpoint_state) in &mut self.endpoints {
+            // A first read has no earlier response to differ from.
+            endpoint_state.response.has_gap |= endpoint_state.kind == Kind::Read
+                && endpoint_state.response.content.is_some()
+                && matches!(endpoint, Endpoint::Service { scope: endpoint_scope, .. } if endpoint_scope == scope);
+        }
         self.reread_all(scope, now);
     }
 

@@ -240,7 +240,7 @@ impl Watches {
             (true, Stage::Due(retry_at), withheld.denials.saturating_add(1));
         if withheld.error.replace(error.clone()).as_ref() != Some(&error) {
             self.queries.faults_changed = true;
-            self.outputs.push_back(Output::Notification(query.clone(), Err(error)));
+            self.outputs.push_back(Output::Error(query.clone(), error));
         }
     }
 
@@ -254,6 +254,7 @@ impl Watches {
         let Some(compiled) = self.queries.compiled.get(query) else { return Vec::new() };
         let mut endpoints = plan::data_endpoints(query, compiled, |endpoint| self.content(endpoint));
         endpoints.extend(matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query)));
+        endpoints.extend(self.unfiltered_endpoints(query));
         endpoints
     }
 }

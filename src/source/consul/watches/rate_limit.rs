@@ -99,7 +99,7 @@ impl Watches {
         let is_persistent = *rejections > ENDPOINT_REJECTIONS_MAX || in_datacenter > DATACENTER_REJECTIONS_MAX;
         (request.request_id, request.repeat_after) = (None, None);
         // Only a response clears an error, so the next request must not block.
-        request.omit_index = !request.was_blocking || is_persistent;
+        request.omit_index = !request.was_blocking() || is_persistent;
         self.schedule.set_priority(endpoint, endpoint_state, Priority::Urgent);
         self.schedule.set_due(endpoint, endpoint_state, Some(now + wait));
         match endpoint {

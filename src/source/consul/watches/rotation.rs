@@ -15,6 +15,7 @@ impl Watches {
         for endpoint in &endpoints {
             let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { continue };
             endpoint_state.response.has_old_token = true;
+            endpoint_state.response.has_gap = true;
             endpoint_state.request.omit_index = true;
             if endpoint_state.request.request_id.is_some() || endpoint_state.failures.error.is_some() {
                 self.schedule.set_due(endpoint, endpoint_state, Some(now));

@@ -7,6 +7,7 @@ use crate::consul::permissions::AclCheckOutcome;
 mod clearance;
 mod confirmation;
 mod connection_limit;
+mod emptied;
 mod isolation;
 mod namespace;
 mod node_dump;
@@ -30,6 +31,11 @@ struct Bench {
     from_server: Option<AclCheckOutcome>,
     /// The number of permissions that were sent to a server.
     server_requests: usize,
+    /// The response to every read without health and filter, and their number.
+    registered: Vec<Instance>,
+    unfiltered_reads: usize,
+    /// What came with the latest result.
+    info: ResponseInfo,
 }
 
 fn service(name: &str) -> ConsulQuery {
@@ -87,6 +93,9 @@ impl Bench {
             hanging: None,
             from_server: None,
             server_requests: 0,
+            registered: Vec::new(),
+            unfiltered_reads: 0,
+            info: ResponseInfo::default(),
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
         bench.drain();
@@ -96,6 +105,11 @@ impl Bench {
     fn drain(&mut self) {
         while let Some(output) = self.watches.poll_output() {
             match output {
+                Output::Request { ticket, endpoint, .. } if endpoint.unfiltered().as_ref() == Some(&endpoint) => {
+                    self.unfiltered_reads += 1;
+                    let reply = Reply::new(0, Content::Service(self.registered.clone().into()));
+                    self.watches.handle_reply(ticket, Ok(reply), self.now);
+                }
                 Output::Request { ticket, endpoint, blocking } => {
                     let index = blocking.map(|it| it.index);
                     self.waits.extend(blocking.map(|it| (endpoint.clone(), it.wait)));
@@ -111,7 +125,11 @@ impl Bench {
                 }
                 Output::Ping(datacenter) => self.watches.handle_ping(datacenter, self.answers_pings, self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),
-                Output::Notification(query, data) => self.notices.push((query, data)),
+                Output::Data(query, data, info) => {
+                    self.info = info;
+                    self.notices.push((query, Ok(data)));
+                }
+                Output::Error(query, error) => self.notices.push((query, Err(error))),
                 Output::Refreshed { query, data, .. } => self.notices.push((query, Ok(data))),
             }
         }
@@ -138,6 +156,21 @@ impl Bench {
         self.out[endpoint].1
     }
 
+    /// Responds to every request with this content, for two seconds. Returns what was published.
+    fn serve_content(&mut self, index: u64, content: &Content) -> Vec<(ConsulQuery, usize)> {
+        for _ in 0..20 {
+            for endpoint in self.out.keys().cloned().collect::<Vec<_>>() {
+                let is_leader_check = endpoint == Endpoint::LOCAL_LEADER;
+                self.reply(
+                    &endpoint,
+                    Ok(if is_leader_check { (0, Content::Leader(true)) } else { (index, content.clone()) }),
+                );
+            }
+            self.pass(100);
+        }
+        self.news()
+    }
+
     fn news(&mut self) -> Vec<(ConsulQuery, usize)> {
         let told = std::mem::take(&mut self.notices);
         told.into_iter().filter_map(|(query, data)| Some((query, data.ok()?.len()))).collect()
@@ -158,8 +191,8 @@ fn queries_block_on_the_last_index_and_reset_it_if_it_decreases() {
     assert_eq!(bench.news(), [], "no news");
     bench.pass(120);
     bench.reply(&at(&web), Ok((3, instances(&["a", "b"]))));
-    bench.pass(120);
-    assert_eq!((bench.news(), bench.index(&at(&web))), (vec![(web.clone(), 2)], None));
+    bench.pass(500);
+    assert_eq!(bench.index(&at(&web)), None);
 }
 
 #[test]
@@ -284,8 +317,13 @@ fn an_empty_response_from_a_restarted_consul_is_not_accepted_immediately() {
         bench.pass(500);
     }
     assert_eq!(bench.news(), [], "four seconds are not enough");
+    bench.pass(1000);
     bench.reply(&at(&web), Ok((9, instances(&["b"]))));
-    assert_eq!(bench.news(), [(web, 1)], "it came back before the emptiness was believed");
+    assert_eq!(
+        bench.serve_content(9, &instances(&["b"])),
+        [(web, 1)],
+        "it came back before the emptiness was believed"
+    );
 }
 
 #[test]

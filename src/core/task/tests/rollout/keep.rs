@@ -20,7 +20,10 @@ fn a_replacement_reaches_the_device_while_the_guard_keeps_its_status() {
         assert_eq!(world.apply_all(), [format!("lb {BASELINE} {expected}")], "only the baseline is kept");
     }
     let obstacles = world.report("lb").obstacles;
-    assert_eq!(obstacles.iter().map(Obstacle::command).collect::<Vec<_>>(), [Some("quorate task run lb")]);
+    assert_eq!(
+        obstacles.iter().map(Obstacle::command).collect::<Vec<_>>(),
+        [Some("quorate task run -override-guard lb")]
+    );
     assert_eq!((world.report("lb").out_of_sync.unwrap().since, &world.notifications), (since, &vec!["guard"]));
     assert_eq!((world.report("lb").applied_instances, world.report("lb").discovered_instances), (Some(4), Some(1)));
     assert!(world.logged("task is out of sync: guard: 3 of 3"));
@@ -162,7 +165,7 @@ fn a_revision_that_writes_the_same_as_the_applied_one_keeps_the_instances() {
     let deploy = |world: &mut World, number, same_effect: &[u64]| {
         world.tasks.definitions().set_revision("lb", RevisionKey { number, ..RevisionKey::default() });
         world.tasks.definitions().set_revisions_with_same_effect("lb", same_effect.to_vec());
-        world.tasks.requests().trigger_guarded("lb", None, world.now).unwrap();
+        world.tasks.requests().apply_plan("lb", None, world.now).unwrap();
         world.pass(0.0);
         world.apply_all()
     };

@@ -42,7 +42,7 @@ impl World {
     }
 
     fn retry(&mut self, task: &str) {
-        self.tasks.requests().retry(task, None, self.now).unwrap();
+        self.tasks.requests().trigger(task, None, self.now).unwrap();
         self.drain();
     }
 
@@ -102,7 +102,11 @@ fn a_failed_override_waits_for_the_guard() {
     world.register("a:1");
     world.request("lb").unwrap();
     world.fail_run("lb");
-    world.expect_next("lb", (NextAction::Wait, Actor::Operator, ObstacleKind::Guard), Some("quorate task run lb"));
+    world.expect_next(
+        "lb",
+        (NextAction::Wait, Actor::Operator, ObstacleKind::Guard),
+        Some("quorate task run -override-guard lb"),
+    );
     let text = world.obstacle("lb", ObstacleKind::Failed).text;
     assert!(text.ends_with("A retry waits until the obstacle `guard` clears"), "{text}");
     assert!(world.tasks.view().blocking_guard("lb").is_some());

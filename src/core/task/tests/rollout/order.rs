@@ -130,7 +130,11 @@ fn an_instance_that_waits_for_the_firewall_does_not_release_a_blocking_guard() {
         world.data(&service("db"), databases(2));
         world.tasks.obstacles().clear_obstacle("lb", ObstacleKind::RenameCheck);
         world.register("c:1");
-        assert_eq!(world.obstacle("lb", ObstacleKind::Guard).command(), Some("quorate task run lb"), "{guards:?}");
+        assert_eq!(
+            world.obstacle("lb", ObstacleKind::Guard).command(),
+            Some("quorate task run -override-guard lb"),
+            "{guards:?}"
+        );
         assert_eq!(world.apply_all(), ["fw db1:1 db2:2 db3:3 db4:4 a:1 b:1 c:1"], "{guards:?}");
         assert_eq!(world.notifications, ["guard"]);
         assert_eq!(world.tasks.view().guarded_removals("lb"), Some(4));

@@ -52,7 +52,7 @@ fn an_empty_regexp_matched_service_needs_a_confirming_read() {
 #[test]
 fn a_regexp_query_does_not_mix_responses_across_a_consul_restart() {
     for single_max in [0, 32] {
-        assert_eq!(serve(&mut watching(single_max), 2000, 5, [3; 3]), [9], "the index went back");
+        assert_eq!(serve(&mut watching(single_max), 7000, 5, [3; 3]), [9], "the index went back");
         let mut bench = watching(single_max);
         for endpoint in bench.out.keys().cloned().collect::<Vec<_>>() {
             bench.reply(&endpoint, Err(away()));
@@ -76,5 +76,5 @@ fn a_confirmation_does_not_discard_an_in_flight_retry() {
     bench.reply(&matched("a"), Err(away()));
     bench.pass(2000);
     bench.reply(&matched("b"), Ok((5, of("b", 3))));
-    assert_eq!(serve(&mut bench, 2000, 5, [3; 3]), [9]);
+    assert_eq!(serve(&mut bench, 7000, 5, [3; 3]), [9]);
 }

@@ -147,8 +147,8 @@ fn the_first_blocking_query_is_short() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     let mut waits = Vec::new();
-    for reply in [Ok(()), Ok(()), Ok(()), Err(away()), Ok(()), Ok(())] {
-        bench.reply(&at(&web), reply.map(|()| (7, instances(&["a"]))));
+    for reply in [Ok(7), Ok(8), Ok(9), Err(away()), Ok(10), Ok(11)] {
+        bench.reply(&at(&web), reply.map(|index| (index, instances(&["a"]))));
         bench.pass(1600);
         waits.push(bench.index(&at(&web)).map(|_| bench.waits[&at(&web)].as_secs()));
     }
