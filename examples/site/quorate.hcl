@@ -36,7 +36,8 @@ task {
   parallelism = 1
 
   condition "services" {
-    names = ["web"]
+    names  = ["web"]
+    filter = "Service.Port != 0 and Service.Address not matches `[^0-9a-fA-F.:]`"
   }
 }
 
@@ -46,14 +47,15 @@ task {
   targets = ["haproxy"]
   after   = ["firewall"]
 
-  # A brief failure of all health checks must not empty the pool.
+  # Keep the pool even if all instances are deregistered.
   min_instances = 1
 
   # The load balancer carries the traffic, so a DNS failure must not delay the removal of a dead instance.
   remove_within = "5s"
 
   condition "services" {
-    names = ["web"]
+    names  = ["web"]
+    filter = "Service.Port != 0 and Service.Address not matches `[^0-9a-fA-F.:]`"
   }
 }
 
@@ -64,7 +66,8 @@ task {
   after   = ["balancer"]
 
   condition "services" {
-    names = ["web"]
+    names  = ["web"]
+    filter = "Service.Port != 0 and Service.Address not matches `[^0-9a-fA-F.:]`"
   }
 
   module_input "outputs" {

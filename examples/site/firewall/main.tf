@@ -5,7 +5,7 @@ variable "services" {
 }
 
 locals {
-  # Like the balancer, the firewall skips an instance without an IP address and a port. nft would reject the whole change.
+  # The firewall skips an instance without an IP address and a port. nft would reject the whole change.
   servers = [
     for server in var.services :
     { ip = try(cidrhost("${server.address}/128", 0), cidrhost("${server.address}/32", 0)), port = server.port }

@@ -38,18 +38,32 @@ def register_unusual_instances(site: Site) -> None:
     with no_failed_request("with a host name, a missing port and unusual IDs"):
         for name, fields in unusable.items():
             CONSUL.expect("PUT", "/v1/agent/service/register", {"Name": "web", "ID": name} | fields)
-            task_wait("-added", name)
         site.add(Instance(5, "web"))
         site.add(Instance(6, "team/web-6"))
         for instance in site.instances[:3]:
             site.retire(instance)
-    log = run("quorate", "task", "logs", "lb")
-    check(all(f"warning: skipped instance '{name}" in log for name in unusable), "the log lists skipped instances", log)
+    for name in unusable:
+        is_added, output = attempt("quorate", "task", "wait", "-timeout=2s", "-added", name, "lb")
+        check(not is_added, f"`task wait -added` fails for {name}, which the filter excludes", output)
     site.reload()
     site.check_serves("after the next reload")
     for name in unusable:
         CONSUL.expect("PUT", f"/v1/agent/service/deregister/{name}")
     task_wait()
+
+
+def register_invalid_address(site: Site) -> None:
+    """This address passes the page's filter."""
+    wait = ["quorate", "task", "wait", "-timeout=2s"]
+    with no_failed_request("with an invalid address"):
+        typo = {"Name": "web", "ID": "typo", "Address": "10.0.1.300", "Port": 8080}
+        CONSUL.expect("PUT", "/v1/agent/service/register", typo)
+        wait_until("the log lists it", lambda: "instance 'typo" in attempt("quorate", "task", "logs", "lb")[1], LIMIT)
+        is_added, output = attempt(*wait, "-added", "typo", "lb")
+        check(not is_added, "`task wait -added` fails for it", output)
+        CONSUL.expect("PUT", "/v1/agent/service/deregister/typo")
+        wait_until("the task recovers without it", lambda: attempt(*wait, "lb")[0], LIMIT)
+    site.await_pool()
 
 
 def set_up_on_old_haproxy(site: Site, page: str) -> None:

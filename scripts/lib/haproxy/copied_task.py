@@ -1,4 +1,4 @@
-"""An operator copies the page's task for the service `shop`, and then adds weights and the page's filter."""
+"""An operator copies the page's task for the service `shop`, and then corrects its backend name and adds weights."""
 
 import re
 from pathlib import Path
@@ -6,7 +6,6 @@ from pathlib import Path
 from ..harness import Block, until
 from ..isolated import attempt, check, wait_until
 from ..isolated import run as run_command
-from ..readme import sections
 from .master import LIMIT
 from .site import BACKEND_FILE, CONSUL, Site
 
@@ -25,8 +24,8 @@ def deploy(task: str) -> tuple[bool, str]:
     return attempt("quorate", "task", "deploy", "-auto-approve", "-task-file", "shop.hcl")
 
 
-def run(site: Site, page: str) -> None:
-    site.balancer.run(f"sed 's/backend web/backend shop/' web.cfg >{SHOP_FILE}")
+def run(site: Site) -> None:
+    site.balancer.run(f"sed 's/backend web/backend shop/' {BACKEND_FILE} >{SHOP_FILE}")
     site.reload()
     for name, fields in INSTANCES.items():
         CONSUL.expect("PUT", "/v1/agent/service/register", {"Name": "shop", "ID": name} | fields)
@@ -38,12 +37,11 @@ def run(site: Site, page: str) -> None:
     is_unchanged = site.path(BACKEND_FILE).read_text() == before
     check(not succeeded and is_unchanged, "a copy that keeps the backend name fails, and changes nothing", output)
     logs = ["quorate", "task", "logs", "shop"]
-    wait_until("its log names the service", lambda: "belongs to service 'shop'" in attempt(*logs)[1], LIMIT)
+    wait_until("its log names the owner", lambda: "belongs to task 'lb'" in attempt(*logs)[1], LIMIT)
     site.check_serves("after that")
 
-    [page_filter] = sections(page, "hcl")["Limits and special cases"]
-    task = task.replace('"web", "--service", "web"', '"shop", "--service", "shop", "--weights"')
-    succeeded, output = deploy(task.replace('["shop"]', f'["shop"]\nweights = true\n{page_filter}'))
+    task = task.replace('"web",', '"shop",')
+    succeeded, output = deploy(task.replace('["shop"]', '["shop"]\nweights = true'))
     weights = dict(re.findall(r"server (\S+) .* weight (\d+)", site.path(SHOP_FILE).read_text()))
     expected = {"10.0.1.91:8080": "19", "fd00::1:8080": "1", "127.0.0.1:8081": "1"}
     check(succeeded and weights == expected, "the corrected copy sets Consul's weights", (output, weights))

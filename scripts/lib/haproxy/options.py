@@ -93,7 +93,9 @@ def set_weights(checks: ScriptChecks) -> None:
         expect_weights(checks, what, call(pool_with(*given), "--weights"), weights)
     expect_weights(checks, "1 replaces a missing one", call(pool_of(1), "--weights"), [1])
     text = weighted({"127.0.1.1:8080": "7", "::ffff:127.0.1.1:8080": "3", "name:8080": "1000"})
-    expect_weights(checks, "one address gets the largest, and skipped ones are ignored", call(text, "--weights"), [7])
+    result = call(text, "--weights")
+    holds = result.status == 1 and saved_weights() == running_weights(checks) == [7]
+    check(holds, "weights: one address gets the largest, and unusable instances are ignored", result)
     call(pool_with("5", "0"), "--weights")
     result = call(pool_with("0", "5"), "--weights")
     order = "set 127.0.1.2:8080 to weight 5\nset 127.0.1.1:8080 to weight 0\n"
@@ -104,6 +106,17 @@ def set_weights(checks: ScriptChecks) -> None:
     result = call(pool_with("100", "100", "100"))
     seen = result.status, saved_weights(), running_weights(checks)
     check(seen == (0, [0, 5], [3, 5, 9]), "weights: without the option, none changes", seen)
+
+
+def follow_input(checks: ScriptChecks) -> None:
+    def pool(flag: object, *weights: str) -> str:
+        return json.dumps(json.loads(pool_with(*weights)) | {"weights": flag})
+
+    checks.reset()
+    expect_weights(checks, '`"weights": true` sets them without the option', call(pool(True, "19", "1")), [19, 1])
+    for flag in (False, None, "false", 1):
+        expect_weights(checks, f'`"weights": {json.dumps(flag)}` changes none', call(pool(flag, "2", "3")), [19, 1])
+    expect_weights(checks, "the option overrides the input", call(pool(False, "2", "3"), "--weights"), [2, 3])
 
 
 def survive_rejected_weights(checks: ScriptChecks) -> None:
@@ -121,4 +134,5 @@ def run(checks: ScriptChecks) -> None:
     restrict_services(checks)
     parse_ssh_command(checks)
     set_weights(checks)
+    follow_input(checks)
     survive_rejected_weights(checks)

@@ -104,7 +104,7 @@ class ScriptChecks:
 
     def run(self) -> None:
         self.reject_bad_calls()
-        self.skip_unusable_instances()
+        self.reject_unusable_instances()
         self.preserve_file()
         self.pass_options()
         self.survive_rejected_servers()
@@ -146,7 +146,8 @@ class ScriptChecks:
         for name in ("", "../main", "/etc/web", "--help", "web;show info", "web\n", "web web", "wéb"):
             self.expect_error("not a backend name", pool_of(3), backend=name)
         self.expect_error("wbe.cfg does not exist", pool_of(3), backend="wbe")
-        self.expect_error("no instance has an IP address", inputs(("app.example.com", 80)))
+        for message in ("no instance has an IP address", "instance 'web-0' needs an IP address"):
+            self.expect_error(message, inputs(("app.example.com", 80)))
         for message, content in {
             "must start with `backend web`": b"backend api\n",
             "has a second section": BACKEND + b"backend api\n",
@@ -160,16 +161,22 @@ class ScriptChecks:
         FILE.parent.chmod(0o755)
         self.expect("an input without instances empties the pool", call(inputs()), set())
 
-    def skip_unusable_instances(self) -> None:
+    def reject_unusable_instances(self) -> None:
         addresses = ["", None, 1, "app.example.com", "0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1", "[::1]", "127.1"]
         addresses += ["127.0.1.010", "127.0.1.9\n", "fe80::1%lo", "::1%\n    server extra 127.0.1.9"]
         unusable: list[tuple[object, object]] = [(address, 8080) for address in addresses]
         unusable += [("127.0.1.9", port) for port in (0, -1, 65536, True, "8080", 80.5, None)]
         spellings = ["127.0.1.1", "127.0.1.1", "::ffff:127.0.1.1", "::1", "0:0:0:0:0:0:0:1", "2001:DB8:0::"]
-        result = call(inputs(*unusable, *((address, 8080) for address in spellings)))
+        usable = [(address, 8080) for address in spellings]
+        call(pool_of(2))
+        result = call(inputs(*unusable, *usable))
         servers = {"127.0.1.1:8080", "::1:8080", "2001:db8:::8080"}
-        self.expect("it skips unusable instances, and merges the spellings of an address", result, servers)
-        check(len(result.errors.splitlines()) == len(unusable), "script: it warns once for each", result.errors)
+        holds = result.status == 1 and set(self.master.pool()) == saved() == servers
+        check(holds, "script: unusable instances fail the run, but no addition or removal", result)
+        listed = re.findall(r"instance 'web-(\d+)' needs .* Correct its registration, or .*`filter`", result.errors)
+        check(listed == [*map(str, range(len(unusable)))], "script: it lists each one, with advice", result.errors)
+        check(call(inputs(*unusable, *usable)) == Result(1, "", result.errors), "script: a repeat fails too")
+        self.expect("it succeeds without them, and merges the spellings of an address", call(inputs(*usable)), servers)
         self.master.reload(self.signal_reload)
         check(set(self.master.pool()) == servers, "script: HAProxy reads IPv6 servers from the file")
 
@@ -220,6 +227,10 @@ class ScriptChecks:
             check(holds, f'script: "{message}" fails the run, but not the removal', result)
             self.master.reload(self.signal_reload)
             check(set(self.master.pool()) == names(2, 3), "script: a reload adds the rejected server", saved())
+        self.reset(b"    balance source\n")
+        result = call(inputs(("127.0.1.1", 8080), ("127.0.1.2", 0)))
+        holds = "dynamic load balancing" in result.errors and "instance 'web-1'" in result.errors
+        check(result.status == 1 and holds, "script: an unusable instance hides no rejected server", result)
         # A running HAProxy loads no file, so only a reload can add the first server that needs a certificate.
         pem = HOME / "client.pem"
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=lb", "-keyout", pem, "-out", pem)
