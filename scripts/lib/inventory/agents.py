@@ -23,7 +23,8 @@ def sample(program: str, *arguments: str, **env: str) -> Block:
 class Agents:
     """A cluster, or a single agent. They have only the variables of `env`, and find no program on their PATH."""
 
-    def __init__(self, inventory: Block, count: int, env: dict[str, str]) -> None:
+    def __init__(self, inventory: Block, count: int, env: dict[str, str], task_settings: Block) -> None:
+        self.task_settings = task_settings
         self.work = Path(tempfile.mkdtemp(dir=os.environ[WORK]))
         self.key = run(os.environ["QUORATE"], "keygen").strip()
         self.seeds = {f"a{number}": f"127.0.0.1:{8600 + number}" for number in range(count)}
@@ -54,7 +55,7 @@ class Agents:
             "data_dir": "data",
             "buffer_period": {"enabled": False},
             "inventory": {"site": inventory},
-            "task": [{"name": "t", "command": command, "condition": condition}],
+            "task": [{"name": "t", "command": command, "condition": condition} | self.task_settings],
         }
 
     def reload(self, inventory: Block) -> None:
@@ -102,8 +103,10 @@ class Agents:
 
 
 @contextmanager
-def agents(inventory: Block, count: int = 1, env: dict[str, str] | None = None) -> Iterator[Agents]:
-    started = Agents(inventory, count, env or {})
+def agents(
+    inventory: Block, count: int = 1, env: dict[str, str] | None = None, task_settings: Block | None = None
+) -> Iterator[Agents]:
+    started = Agents(inventory, count, env or {}, task_settings or {})
     yield started
     started.stop()
 

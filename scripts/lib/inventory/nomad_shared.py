@@ -27,7 +27,11 @@ def test(work: Path) -> None:
     }
     run_idle_job("shared", "east", {PORT: [{"Name": name, "Checks": it} for name, it in checks.items()]})
     env = {name: os.environ[name] for name in ("NOMAD_ADDR", "NOMAD_TOKEN")}
-    with agents({"nomad": {}, "every": "1h"}, 1, env) as site, agents(sample("nomad", "default", **env)) as program:
+    with (
+        # The default guard would keep the only instance when its check fails.
+        agents({"nomad": {}, "every": "1h"}, 1, env, {"min_instances": 0}) as site,
+        agents(sample("nomad", "default", **env)) as program,
+    ):
         wait_until("all services pass", lambda: len(passing(site)) == len(passing(program)) == len(checks))
         site.task_gets("the task has the second service", [f"127.0.0.1:{PORT}"])
         (work / "ready").unlink()
