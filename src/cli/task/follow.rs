@@ -7,7 +7,6 @@ use quorate_api::Endpoint;
 use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, NextBody, OpenEnum, RunBody, Runs};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
 use quorate_base::clock;
-use quorate_cluster::collections::Collect as _;
 use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Trigger};
 use serde_json::Value;
@@ -30,27 +29,13 @@ const IDLE_POLLS_MAX: u32 = 50;
 /// A run that the leader has accepted.
 pub(super) struct RequestedRun {
     pub(super) response: Value,
-    /// The fallback search, used if the response has no request handle.
-    search: Option<RunSearch>,
     _interrupt_warning: InterruptWarning,
 }
 
 impl RequestedRun {
     /// Sends the request for a run of this task.
     pub(super) fn send(client: &Client, name: &str, endpoint: Endpoint) -> Result<Self, ClientError> {
-        let earlier_runs = fetch_runs(client, name, None)?.runs;
-        let response = client.call(endpoint)?;
-        let search = response["request"].is_null().then(|| RunSearch::after(&earlier_runs));
-        Ok(Self { response, search, _interrupt_warning: InterruptWarning::new(name) })
-    }
-
-    /// The run that has served the request, or else the one that is serving it.
-    fn find_run<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
-        let is_active = |run: &&RunBody| run.outcome.is_none();
-        match &self.search {
-            None => runs.iter().rfind(|run| is_finished(run)).or_else(|| runs.iter().find(is_active)),
-            Some(search) => search.result(runs, is_idle).or_else(|| search.new_runs(runs).find(is_active)),
-        }
+        Ok(Self { response: client.call(endpoint)?, _interrupt_warning: InterruptWarning::new(name) })
     }
 }
 
@@ -94,7 +79,8 @@ pub(super) fn follow(
             Err(error) => return Err(to_failure(format!("its result is unknown\n{error}"))),
         };
         let Some(task) = task else { return Err(to_failure("the task no longer exists".to_owned())) };
-        let matching_run = requested_run.find_run(&runs, task.activity.state == ActivityState::Idle);
+        let matching_run =
+            runs.iter().rfind(|run| is_finished(run)).or_else(|| runs.iter().find(|run| run.outcome.is_none()));
         let finished_run = matching_run.filter(|run| is_finished(run));
         if let Some(run) =
             matching_run.filter(|run| print_logs && run.log.is_some() && printed_logs.insert(run.id.clone()))
@@ -168,36 +154,6 @@ pub(super) fn check_not_rejected(client: &Client, name: &str, attempted_run: &Ru
     }
 }
 
-/// Infers which run serves a request. A leader whose cluster version is below 7 returns no request handle.
-struct RunSearch {
-    /// The runs from before the request.
-    earlier_run_ids: BTreeSet<String>,
-    /// The run that was active before the request, if any.
-    active_run_id: Option<String>,
-}
-
-impl RunSearch {
-    fn after(earlier_runs: &[RunBody]) -> Self {
-        let active_run_id = earlier_runs.iter().find(|run| run.outcome.is_none()).map(|run| run.id.clone());
-        Self { earlier_run_ids: earlier_runs.iter().map(|run| run.id.clone()).collect_set(), active_run_id }
-    }
-
-    /// Returns the task's regular runs since the request, oldest first.
-    fn new_runs<'a>(&self, runs: &'a [RunBody]) -> impl Iterator<Item = &'a RunBody> {
-        runs.iter().rev().filter(|run| is_regular(run) && !self.earlier_run_ids.contains(&run.id))
-    }
-
-    /// Returns the first requested run that finished without interruption. If there is none and the task is idle, a
-    /// retry of the previous run served the request.
-    fn result<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
-        let finished_runs = || self.new_runs(runs).filter(|run| is_finished(run));
-        let retried_run =
-            || runs.iter().filter(|run| is_finished(run)).find(|run| Some(&run.id) == self.active_run_id.as_ref());
-        let fallback = || finished_runs().next().or_else(|| retried_run().filter(|run| run.asked_by.is_some()));
-        finished_runs().find(|run| run.asked_by.is_some()).or_else(|| fallback().filter(|_| is_idle))
-    }
-}
-
 pub(super) fn fetch_runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
     client.fetch(GET_RUNS.with("limit", 1000).with("task", name).with_optional("request", handle))
 }
@@ -206,28 +162,4 @@ pub(super) fn fetch_runs(client: &Client, name: &str, handle: Option<&str>) -> R
 pub(in crate::cli) fn fetch_task(client: &Client, name: &str) -> Result<Option<ClusterTaskBody>, ClientError> {
     let tasks: ClusterTasksBody = client.fetch(GET_CLUSTER_TASKS.with("task", name))?;
     Ok(tasks.tasks.into_iter().find(|task| task.name == name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn run(id: &str, outcome: Option<&str>, is_requested: bool) -> RunBody {
-        let asked_by = is_requested.then(|| "a token".to_owned());
-        RunBody { outcome: outcome.map(OpenEnum::parse), asked_by, ..RunBody::new(id, "web") }
-    }
-
-    #[test]
-    fn follow_returns_the_result_of_the_requested_run() {
-        let search = RunSearch::after(&[run("current", None, false), run("old", Some("success"), true)]);
-        let finished_run = |runs: &[RunBody], is_idle| search.result(runs, is_idle).map(|run| run.id.clone());
-        let mut runs = vec![run("current", Some("success"), true), run("old", Some("success"), true)];
-        assert_eq!(finished_run(&runs, false), None, "it began before the request");
-        assert_eq!(finished_run(&runs, true).as_deref(), Some("current"), "nothing follows, so it was its retry");
-        runs.insert(0, run("cut", Some("interrupted"), true));
-        assert_eq!(finished_run(&runs, false), None);
-        runs.insert(0, run("again", Some("failure"), true));
-        runs.insert(0, run("later", Some("success"), false));
-        assert_eq!(finished_run(&runs, true).as_deref(), Some("again"));
-    }
 }
