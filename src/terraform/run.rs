@@ -401,7 +401,9 @@ impl Run {
         let stderr = event_errors + &String::from_utf8_lossy(stderr);
         let output = StepOutput { stdout: &stdout_text, stderr: &stderr };
         let has_exit_code = matches!(exit, Exit::Code(_));
-        let ok = matches!(exit, Exit::Code(code) if step.ok_exit_codes.contains(&code))
+        let is_aborted = exit == Exit::Code(2)
+            && !steps::has_finished_plan(&stdout_text, &stderr, stdout_text.ends_with(steps::TRUNCATION_WARNING));
+        let ok = matches!(exit, Exit::Code(code) if step.ok_exit_codes.contains(&code) && !is_aborted)
             || has_exit_code && step.tolerated_errors.iter().any(|text| output.contains(text));
         if !ok
             && has_exit_code

@@ -12,6 +12,18 @@ pub const PLAN_FILE: &str = "quorate.tfplan";
 /// The file from which `state push` reads a previous backend's state. Contains secrets in plain text.
 pub const PREVIOUS_STATE_FILE: &str = "quorate-earlier.tfstate";
 
+/// Appended to a truncated plan, where the reviewing operator will see it.
+pub const TRUNCATION_WARNING: &str =
+    "\nWarning: this plan is too long, and its beginning is missing. The `Plan:` line counts all changes.\n";
+
+/// Whether a plan that exited with 2 has changes. Go also exits with 2 when it aborts, for example without memory.
+pub fn has_finished_plan(stdout: &str, stderr: &str, is_truncated: bool) -> bool {
+    let is_summary =
+        |line: &str| ["Plan: ", "Changes to Outputs:", "No changes."].iter().any(|it| line.starts_with(it));
+    // Very large outputs push the summary out of the retained text.
+    stdout.lines().any(is_summary) || is_truncated && stderr.trim().is_empty()
+}
+
 /// The kind of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepKind {

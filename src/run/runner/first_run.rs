@@ -144,7 +144,8 @@ impl<'a> FirstRunCheck<'a> {
             let result = workspace.step(step, &workspace.env, &mut json).await?;
             match (kind, result.exit) {
                 (StepKind::SavePlan, Exit::Code(0)) => return Ok(Ok(Baseline::Unchanged)),
-                (_, Exit::Code(0 | 2)) => {}
+                (_, Exit::Code(0)) => {}
+                (StepKind::SavePlan, _) if result.is_plan_with_changes() => {}
                 (StepKind::SavePlan, _) if has_not_begun(&String::from_utf8_lossy(&result.stderr)) => {
                     return Ok(Err(result));
                 }

@@ -62,6 +62,12 @@ pub(super) struct ProcessResult {
 }
 
 impl ProcessResult {
+    /// Whether the process was a Terraform plan that finished and has changes.
+    pub(super) fn is_plan_with_changes(&self) -> bool {
+        let [stdout, stderr] = [&self.stdout, &self.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        self.exit == Exit::Code(2) && quorate_terraform::steps::has_finished_plan(&stdout, &stderr, self.is_truncated)
+    }
+
     /// Returns the redacted standard error or, if that is empty, standard output.
     pub(super) fn redacted_output(&self) -> String {
         let output = if self.stderr.trim_ascii().is_empty() { &self.stdout } else { &self.stderr };

@@ -9,6 +9,7 @@ use quorate_core::revision::DeploymentRunKind;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::drift::PlanInputs;
 use quorate_terraform::run::is_caller_missing;
+use quorate_terraform::steps::TRUNCATION_WARNING;
 use quorate_terraform::{Action, StepKind, initialized};
 use tracing::{debug, warn};
 
@@ -21,10 +22,6 @@ use super::review::{PlanReview, ReviewDecision, read_plan};
 use super::state::location::StateLocation;
 use super::state::migration::{Migration, StateMigration};
 use super::working_dir::{WorkingDir, exit_of};
-
-/// Appended to a truncated plan, where the reviewing operator will see it.
-const TRUNCATION_WARNING: &str =
-    "\nWarning: this plan is too long, and its beginning is missing. The `Plan:` line counts all changes.\n";
 
 /// The steps of one run in its workspace.
 #[derive(Clone, Copy)]

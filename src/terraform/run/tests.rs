@@ -68,9 +68,9 @@ fn an_inspection_ends_with_its_plan_and_a_backend_without_workspaces_has_no_such
         pass(&mut run, StepKind::Init);
         step(&mut run, StepKind::Validate, Exit::Code(0), VALID, "");
         assert_eq!(run.next(), Action::MarkInitialized);
-        step(&mut run, StepKind::Plan, Exit::Code(code), "text\n", "");
+        step(&mut run, StepKind::Plan, Exit::Code(code), "Plan: 1\n", "");
         assert_eq!(run.next(), Action::Done(Ok(())));
-        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), has_changes }));
+        assert_eq!(run.plan(), Some(&Plan { text: "Plan: 1".to_owned(), has_changes }));
     }
     let mut run = run(false).plan_only();
     step(&mut run, StepKind::Plan, Exit::Code(1), "", "Error: no");
@@ -79,13 +79,24 @@ fn an_inspection_ends_with_its_plan_and_a_backend_without_workspaces_has_no_such
 }
 
 #[test]
+fn a_plan_that_go_aborts_is_a_failure() {
+    let saving = [run(false).with_review(), run(false).drift_check_only(PlanInputs::AsApplied)];
+    for (mut run, kind) in
+        saving.map(|run| (run, StepKind::SavePlan)).into_iter().chain([(run(false).plan_only(), StepKind::Plan)])
+    {
+        step(&mut run, kind, Exit::Code(2), "a.b: Refreshing state...\n", "fatal error: out of memory");
+        failed(&mut run, "error tf-plan for 'edge': exit status 2");
+    }
+}
+
+#[test]
 fn a_reviewed_run_stops_at_its_plan() {
     let reviewed = || {
         let mut run = run(false).with_review();
-        step(&mut run, StepKind::SavePlan, Exit::Code(2), "text\n", "");
+        step(&mut run, StepKind::SavePlan, Exit::Code(2), "Plan: 1\n", "");
         step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
         assert_eq!(run.next(), Action::Review);
-        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), has_changes: true }));
+        assert_eq!(run.plan(), Some(&Plan { text: "Plan: 1".to_owned(), has_changes: true }));
         run
     };
     let mut left = reviewed();
@@ -108,7 +119,7 @@ fn a_reviewed_run_stops_at_its_plan() {
 fn a_drift_check_detects_drift_from_the_plan_json() {
     let check = |json| {
         let mut run = run(false).drift_check_only(PlanInputs::AsApplied);
-        step(&mut run, StepKind::SavePlan, Exit::Code(2), "", "");
+        step(&mut run, StepKind::SavePlan, Exit::Code(2), "Plan: 1", "");
         step(&mut run, StepKind::ShowPlan, Exit::Code(0), json, "");
         (run.next() == Action::Done(Ok(())), run.drift().map(|drift| drift.text.clone()))
     };
@@ -125,7 +136,7 @@ fn a_stale_approved_plan_is_replanned() {
     let late = "Error: Saved plan is stale\n\nThe given plan file can no longer be applied";
     step(&mut run, StepKind::ApplyPlan, Exit::Code(1), "", late);
     assert_eq!(run.stale_reason(), Some(late));
-    step(&mut run, StepKind::SavePlan, Exit::Code(2), "text", "");
+    step(&mut run, StepKind::SavePlan, Exit::Code(2), "Plan: 1", "");
     step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
     assert_eq!(run.next(), Action::Review);
     let mut run = self::run(false).with_approved_plan();
@@ -146,16 +157,16 @@ fn a_stale_approved_plan_is_replanned() {
 #[test]
 fn a_saved_plan_is_reviewed_and_applied_unless_terraform_refuses_it() {
     let mut run = self::run(false).save_plan_only();
-    step(&mut run, StepKind::SavePlan, Exit::Code(2), "shown", "");
+    step(&mut run, StepKind::SavePlan, Exit::Code(2), "Plan: 1", "");
     assert_eq!(run.next(), Action::Done(Ok(())));
     let mut run = self::run(false).with_saved_plan("shown".to_owned());
     step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
     assert_eq!((run.next(), run.plan().unwrap().text.as_str()), (Action::Review, "shown"));
     run.apply_plan();
     step(&mut run, StepKind::ApplyPlan, Exit::Code(1), "", "Error: Saved plan is stale");
-    step(&mut run, StepKind::SavePlan, Exit::Code(2), "new", "");
+    step(&mut run, StepKind::SavePlan, Exit::Code(2), "Plan: 2", "");
     step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
-    assert_eq!((run.next(), run.plan().unwrap().text.as_str()), (Action::Review, "new"));
+    assert_eq!((run.next(), run.plan().unwrap().text.as_str()), (Action::Review, "Plan: 2"));
 }
 
 #[test]

@@ -56,8 +56,10 @@ impl<'a> StateLock<'a> {
     ) -> Result<LockOutcome, AttemptError> {
         let WorkingDir { run, state, env, .. } = self.dir;
         let error = result.as_ref().ok().and_then(|result| self.lock_error(result));
-        // Terraform exits with 11 when it crashes.
-        let is_clean_exit = matches!(&result, Ok(ProcessResult { exit: Exit::Code(0..=2), .. }));
+        // Terraform exits with 11 when it crashes, and with 2 when it aborts.
+        let is_clean_exit = result
+            .as_ref()
+            .is_ok_and(|result| matches!(result.exit, Exit::Code(0 | 1)) || result.is_plan_with_changes());
         if is_clean_exit && error != Some(LockError::NotReleased) {
             self.update_usage(StateUsage::record_clean_exit).await;
         } else if !matches!(result, Err(AttemptError::GuardianLost(_))) {
