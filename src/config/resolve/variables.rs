@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::definition::spec::{QuotedVariables, REDACTED, is_arithmetic};
+use quorate_core::definition::spec::{QuotedVariables, Quoting, REDACTED};
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
@@ -50,14 +50,10 @@ pub(super) fn variables(
         let value = match kind {
             TextKind::Expression => text.to_owned(),
             TextKind::Plain => quoted(&raw.value.0),
-            TextKind::Ambiguous if !has_type("string") => {
-                if !has_type("number") {
-                    problems.add(evaluation_warning(name, text, &raw.span));
-                }
-                text.to_owned()
-            }
+            TextKind::Ambiguous if has_type("number") => text.to_owned(),
             TextKind::Ambiguous | TextKind::DottedName | TextKind::PaddedNumber => {
-                quoted_variables.0.insert(name.clone());
+                let is_untyped = kind == TextKind::Ambiguous && !has_type("string");
+                quoted_variables.0.insert(name.clone(), if is_untyped { Quoting::Untyped } else { Quoting::Certain });
                 quoted(text)
             }
         };
@@ -75,13 +71,6 @@ pub(crate) fn plain_variable(source: &str) -> Option<String> {
     let trimmed = text.trim();
     let is_plain = trimmed != REDACTED && !is_template_variable(trimmed) && TextKind::of(trimmed) == TextKind::Plain;
     (is_plain && quoted(&text) == source).then_some(text)
-}
-
-fn evaluation_warning(name: &str, text: &str, span: &Span) -> Diagnostic {
-    let syntax = if is_arithmetic(text) { "arithmetic" } else { "a Terraform expression" };
-    Diagnostic::warning(format!("variable `{name}` is evaluated as {syntax}, and the module gets the result"))
-        .at(span, "no local module declares it as a string or a number")
-        .help(format!("for a string, add inner quotes: {name} = \"\\\"TEXT\\\"\"; otherwise, write the result"))
 }
 
 /// Checks that a value from `variables` is a template or a constant.

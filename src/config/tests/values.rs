@@ -2,37 +2,37 @@
 
 use super::*;
 
-/// Returns the expression for a variable with this declared type, and whether it has a warning.
-fn read_variable(text: &str, declared_type: &str) -> (String, bool) {
+/// Returns the expression for a variable with this declared type.
+fn read_variable(text: &str, declared_type: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("main.tf"), format!("variable \"v\" {{ type = {declared_type} }}")).unwrap();
     let settings = good(&task(&format!("module = \"{}\" variables {{ v = {text:?} }}", dir.path().display())));
     let Work::Terraform(work) = &settings.tasks[0].work else { unreachable!() };
-    (work.variables["v"].clone(), settings.metadata.warnings.iter().any(|it| it.message.contains("`v`")))
+    work.variables["v"].clone()
 }
 
 #[test]
 fn text_and_padded_numbers_are_strings() {
     for text in ["dmz", "https://a.test/?b=1", "10.0.0.0/8", "1.2.3", "", " a ", "#f00", "a\"b", "1.10", "0644", "-1.0"]
     {
-        assert_eq!(read_variable(text, "any"), (format!("{text:?}"), false));
+        assert_eq!(read_variable(text, "any"), format!("{text:?}"));
     }
-    assert_eq!(read_variable("a%{b}", "any").0, "\"a%%{b}\"");
+    assert_eq!(read_variable("a%{b}", "any"), "\"a%%{b}\"");
 }
 
 #[test]
 fn arithmetic_depends_on_the_declared_type() {
     for text in ["8000-8100", "1/1", "2027-01-05", "60 * 60", "1234e5"] {
-        assert_eq!(read_variable(text, "string"), (format!("{text:?}"), false));
-        assert_eq!(read_variable(text, "number"), (text.to_owned(), false));
-        assert_eq!(read_variable(text, "any"), (text.to_owned(), true));
+        assert_eq!(read_variable(text, "string"), format!("{text:?}"));
+        assert_eq!(read_variable(text, "number"), text.to_owned());
+        assert_eq!(read_variable(text, "any"), format!("{text:?}"));
     }
 }
 
 #[test]
 fn other_constants_and_templates_are_unchanged() {
     for text in ["0", "100", "-5", "0.5", "true", "null", "\"a\"", "[1.10]", "<<E\na\nE", "lb-{{ env \"FW\" }}"] {
-        assert_eq!(read_variable(text, "string"), (text.to_owned(), false));
+        assert_eq!(read_variable(text, "string"), text.to_owned());
     }
 }
 

@@ -11,7 +11,6 @@ use super::{Overrides, over, task};
 /// A task whose variable `v` was read from a file.
 struct Reading {
     spec: TaskSpec,
-    has_warning: bool,
 }
 
 impl Reading {
@@ -22,8 +21,7 @@ impl Reading {
         let value = json!(text).to_string().replace('$', "\\u0024");
         let config = task(&format!("module = {} variables {{ v = {value} }}", json!(dir.path())));
         let mut settings = over(&config, &Overrides::default()).ok()?;
-        let has_warning = settings.metadata.warnings.iter().any(|it| it.message.contains("`v`"));
-        Some(Self { spec: settings.tasks.remove(0), has_warning })
+        Some(Self { spec: settings.tasks.remove(0) })
     }
 
     fn expression(&self) -> String {
@@ -51,14 +49,13 @@ proptest! {
     #[test]
     fn a_name_that_starts_with_a_number_is_a_string(text in DOTTED_NAMES, declared_type in TYPES) {
         let reading = Reading::of(&text, &declared_type).unwrap();
-        prop_assert_eq!((reading.string(), reading.has_warning), (Some(text), false));
+        prop_assert_eq!(reading.string(), Some(text));
     }
 
     #[test]
     fn the_declared_type_decides_about_any_other_constant(text in ambiguous_constants(), declared_type in TYPES) {
         let reading = Reading::of(&text, &declared_type).unwrap();
-        prop_assert_eq!(reading.has_warning, !matches!(declared_type.as_str(), "string" | "number"));
-        let value = if declared_type == "string" { reading.string() } else { Some(reading.expression()) };
+        let value = if declared_type == "number" { Some(reading.expression()) } else { reading.string() };
         prop_assert_eq!(value, Some(text));
     }
 
@@ -67,8 +64,8 @@ proptest! {
         text in r#"-?[1-9][0-9]{0,4}(\.[1-9])?|true|false|null|("|\[|\{|<<|1#\$\{)(1|1\.a|a)?["\]}]?( # b)?"#,
         declared_type in TYPES,
     ) {
-        let reading = Reading::of(&text, &declared_type).map(|it| (it.expression(), it.has_warning));
-        prop_assert_eq!(reading, literal::from_text(&text).is_ok().then_some((text, false)));
+        let reading = Reading::of(&text, &declared_type).map(|it| it.expression());
+        prop_assert_eq!(reading, literal::from_text(&text).is_ok().then_some(text));
     }
 
     /// A different written form would count as an edit, which undoes a deployment.

@@ -1,6 +1,6 @@
 //! Distinguishes the quotes that an operator wrote in `variables` from those that were added when the file was read.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::spec::{TaskSpec, Work};
 
@@ -9,7 +9,16 @@ use super::spec::{TaskSpec, Work};
 /// Like a source position, this is not part of the definition. It is not persisted, and all values of this type compare
 /// equal.
 #[derive(Debug, Clone, Default, Eq)]
-pub struct QuotedVariables(pub BTreeSet<String>);
+pub struct QuotedVariables(pub BTreeMap<String, Quoting>);
+
+/// Why a variable is read as a string.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quoting {
+    /// Its text or its declared type shows that it is one.
+    Certain,
+    /// No local module declares it as a number.
+    Untyped,
+}
 
 impl PartialEq for QuotedVariables {
     fn eq(&self, _: &Self) -> bool {
@@ -21,23 +30,29 @@ impl TaskSpec {
     /// Returns the definition without the added quotes, as release 0.5.0 reads the same file. Only an edit changes it.
     #[must_use]
     pub fn into_written_form(self) -> Self {
-        self.unquote_where(|_| true)
+        self.unquote_where(|_, _| true)
     }
 
     /// Returns the other definitions that earlier releases read from the same file. Up to cluster version 8, they quote
-    /// nothing. The first release with version 9 quotes only numbers and arithmetic.
+    /// nothing. The first release with version 9 quotes only numbers and arithmetic, and 0.8.0 no untyped variable.
     pub fn earlier_readings(&self) -> Vec<Self> {
-        let mut readings = vec![self.clone().into_written_form(), self.clone().unquote_where(|it| !is_arithmetic(it))];
+        let mut readings = vec![
+            self.clone().into_written_form(),
+            self.clone().unquote_where(|text, quoting| quoting == Quoting::Untyped || !is_arithmetic(text)),
+            self.clone().unquote_where(|_, quoting| quoting == Quoting::Untyped),
+        ];
         readings.dedup();
         readings.retain(|reading| reading != self);
         readings
     }
 
-    fn unquote_where(mut self, is_selected: fn(&str) -> bool) -> Self {
+    fn unquote_where(mut self, is_selected: fn(&str, Quoting) -> bool) -> Self {
         let quoted = std::mem::take(&mut self.run.quoted.0);
         if let Work::Terraform(work) = &mut self.work {
-            for (_, value) in work.variables.iter_mut().filter(|(name, _)| quoted.contains(*name)) {
-                if let Some(text) = unquote(value).filter(|text| is_selected(text)) {
+            for (name, value) in &mut work.variables {
+                if let Some(quoting) = quoted.get(name)
+                    && let Some(text) = unquote(value).filter(|text| is_selected(text, *quoting))
+                {
                     *value = text;
                 }
             }

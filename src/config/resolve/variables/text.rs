@@ -14,7 +14,7 @@ pub(super) enum TextKind {
     PaddedNumber,
     /// A name that parses as an attribute of a number or keyword, such as `503.http`. Terraform could not evaluate it.
     DottedName,
-    /// Any other constant, such as `8000-8100` or `80#b`. Only the variable's type tells what is meant.
+    /// Any other constant, such as `8000-8100` or `80#b`. It is text, unless the variable is a number.
     Ambiguous,
     /// A number, a keyword, or text with the punctuation of a string or collection, even if it is malformed.
     Expression,

@@ -307,7 +307,7 @@ fn a_value_that_is_now_read_as_a_string_does_not_undo_a_rollback_deployment_or_d
     let release = |text| module(&[("release", text)]);
     let corrected = |text| {
         let mut spec = release(text);
-        spec.run.quoted.0.insert("release".to_owned());
+        spec.run.quoted.0.insert("release".to_owned(), crate::definition::spec::Quoting::Untyped);
         [spec]
     };
     let overrides: [fn(&mut Cluster); 3] = [
