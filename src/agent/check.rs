@@ -23,6 +23,13 @@ pub fn stored_id(path: &Path) -> Option<MemberId> {
     Store::owner(path).ok().flatten()
 }
 
+/// Whether a data directory belongs to a cluster with this name that was bootstrapped with `leadership = "alive"`.
+pub fn is_bootstrapped_alive(path: &Path, cluster_name: &str) -> bool {
+    let stored = Store::read_offline(path).ok().flatten();
+    stored
+        .is_some_and(|(durable, _)| durable.cluster == Some(quorate_cluster::settings::alive_cluster_id(cluster_name)))
+}
+
 /// Checks that the gossip (UDP) and control (TCP) listeners can bind.
 pub fn network(bind: SocketAddr, advertise: Option<SocketAddr>) -> Result<(), StartError> {
     let bind = if advertise.is_some() { address::bind_address(bind, advertise, &[]) } else { bind };

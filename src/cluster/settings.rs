@@ -159,3 +159,10 @@ impl Settings {
         [self.seeds.as_slice(), &self.contacts].concat()
     }
 }
+
+/// Returns the ID of a cluster that was bootstrapped in `alive` mode. It has no voters, so the ID depends only on its name.
+pub fn alive_cluster_id(name: &str) -> quorate_proto::ClusterId {
+    let mut id = [0; 16];
+    id.copy_from_slice(&blake3::hash(format!("alive:{name}").as_bytes()).as_bytes()[..16]);
+    quorate_proto::ClusterId(id)
+}

@@ -65,6 +65,7 @@ pub fn start_problems(
         _ => Err(problem),
     };
     if resources.listeners {
+        add(check_leadership_mode(settings));
         add(check_api_address(settings).or_else(|problem| unless_own(&settings.api.addr, problem)));
         add(check_admin_socket(settings));
         if let Some(ha) = &settings.cluster {
@@ -223,6 +224,22 @@ fn missing_secrets(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         RunTemplates { task: task.name.to_string(), variables, run_env: env_overrides, ..RunTemplates::default() },
         env,
     )
+}
+
+/// Rejects data from `leadership = "alive"` in the other mode. It has no voters, so no agent could ever lead.
+fn check_leadership_mode(settings: &Settings) -> Result<(), StartProblem> {
+    let Some(ha) = settings.cluster.as_ref().filter(|ha| ha.cluster.mode != LeadershipMode::Alive) else {
+        return Ok(());
+    };
+    if !check::is_bootstrapped_alive(&settings.data_dir, &ha.cluster.name) {
+        return Ok(());
+    }
+    Err(StartProblem::error(format!(
+        "the data in {0} was bootstrapped with `leadership = \"alive\"`, and has no voters that could elect a leader. Restore \
+         that line in the `gossip` block, or move to a new cluster with `quorate snapshot save -data-dir {0} FILE`: see \
+         \"Leave alive mode\" in docs/recovery.md",
+        settings.data_dir.display()
+    )))
 }
 
 fn check_api_address(settings: &Settings) -> Result<(), StartProblem> {

@@ -220,11 +220,9 @@ impl BootstrapMachine {
             return self.warn_if_not_paused();
         }
         if node.voting.mode == LeadershipMode::Alive {
-            // There are no voters, so the cluster ID depends only on the cluster name.
-            let mut id = [0; 16];
-            id.copy_from_slice(&blake3::hash(format!("alive:{}", self.name).as_bytes()).as_bytes()[..16]);
-            let changes = vec![Change::Cluster(ClusterId(id))];
-            node.acceptor.durable.cluster = Some(ClusterId(id));
+            let id = crate::settings::alive_cluster_id(&self.name);
+            let changes = vec![Change::Cluster(id)];
+            node.acceptor.durable.cluster = Some(id);
             node.persist(changes, vec![AfterPersist::Formed], now);
             return;
         }
