@@ -5,15 +5,19 @@
 //!
 //! `state` and the coordinator detect the causes, and `task` prevents a held task from starting.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::extensible::{Unencoded, is_default};
 use crate::ids::RunId;
-use crate::resource_changes::ResourcesToCheck;
+use crate::resource_changes::{Action, ResourcesToCheck};
 
 /// Maximum number of holds and warnings per task.
 const MAX_HOLDS: usize = 10;
+/// How many lost applies may have created one resource before the task is held.
+const LOST_CREATIONS_MAX: usize = 3;
 /// What to do with a resource that the state is missing.
 const ORPHAN_ADVICE: &str = "import or delete them, unless another address manages the same object";
 
@@ -270,6 +274,31 @@ impl Hold {
         Some(Self { text, resources: self.resources.clone(), ..Self::lost_apply(task, run, agent) })
     }
 
+    /// Turns a lost-apply warning into a hold if it is the third that lists the creation of one resource, because every
+    /// retry may leave another duplicate. `holds` are those that the task has.
+    pub(crate) fn hold_if_repeated(&mut self, holds: &[Self]) {
+        let (same, earlier): (Vec<&Self>, Vec<&Self>) =
+            holds.iter().filter(|hold| hold.reason == Reason::LostApply).partition(|hold| hold.has_same_cause(self));
+        let earlier: Vec<BTreeSet<&str>> = earlier.iter().map(|hold| hold.creations().collect()).collect();
+        let is_repeated =
+            |address| earlier.iter().filter(|created| created.contains(address)).count() + 1 >= LOST_CREATIONS_MAX;
+        if !self.blocks && same.into_iter().chain([&*self]).flat_map(Self::creations).any(is_repeated) {
+            self.blocks = true;
+            self.text = format!(
+                "{LOST_CREATIONS_MAX} applies were lost while they created the same resource, and each may have left a \
+                 duplicate. Fix the cause, such as a memory limit. Most recently, {}",
+                self.text
+            );
+        }
+    }
+
+    fn creations(&self) -> impl Iterator<Item = &str> {
+        let changes = self.resources.0.changes.iter();
+        changes
+            .filter(|change| matches!(change.action, Action::Create | Action::Replace))
+            .map(|change| &*change.address)
+    }
+
     /// Whether this run caused the hold on this agent.
     pub fn is_from(&self, run: RunId, agent: &str) -> bool {
         self.run == Some(run) && self.agent.as_deref() == Some(agent)
@@ -430,13 +459,36 @@ mod tests {
 
     #[test]
     fn resources_are_stored_and_outlast_a_repeated_warning_but_are_not_sent_to_other_agents() {
-        use crate::resource_changes::{Action, ResourceChange};
+        use crate::resource_changes::ResourceChange;
         let plain = Hold::lost_apply("web", RunId::from_bytes([1; 16]), &"a1");
         let resources = Unencoded(ResourcesToCheck::new(vec![ResourceChange::new(Action::Create, "a.b")], 0));
         let mut holds = vec![Hold { resources, ..plain.clone() }];
         assert!(!HoldChange::Place(plain.clone()).apply(&mut holds, 0));
         assert_eq!(serde_json::from_value::<Hold>(serde_json::to_value(&holds[0]).unwrap()).unwrap(), holds[0]);
         assert_eq!(quorate_proto::codec::encode(&holds[0]).unwrap(), quorate_proto::codec::encode(&plain).unwrap());
+    }
+
+    #[test]
+    fn the_third_lost_creation_of_one_resource_is_a_hold() {
+        use crate::resource_changes::ResourceChange;
+        let lost = |run: u8, action, address| Hold {
+            resources: Unencoded(ResourcesToCheck::new(vec![ResourceChange::new(action, address)], 0)),
+            ..Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")
+        };
+        let is_held = |mut hold: Hold, holds: &[Hold]| {
+            hold.hold_if_repeated(holds);
+            hold.blocks
+        };
+        let two = [lost(1, Action::Create, "a.b"), lost(2, Action::Replace, "a.b")];
+        assert!(is_held(lost(3, Action::Create, "a.b"), &two));
+        assert!(!is_held(lost(2, Action::Create, "a.b"), &two), "a repeated report counts once");
+        assert!(!is_held(lost(3, Action::Create, "a.c"), &two));
+        assert!(!is_held(lost(3, Action::Update, "a.b"), &two));
+        let three = [&two[..], &[lost(3, Action::Create, "a.b")]].concat();
+        assert!(
+            is_held(Hold::lost_apply("web", RunId::from_bytes([3; 16]), &"a1"), &three),
+            "a report without resources"
+        );
     }
 
     #[test]

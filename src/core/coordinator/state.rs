@@ -309,16 +309,23 @@ impl State {
         {
             *hold = warning;
         }
+        let mut holds = self.tasks.view().task_holds(task).to_vec();
+        // A task is not in the registry during the run that creates it.
+        let spec = self.registry.revision(task).map(|revision| &revision.spec).or_else(|| self.tasks.view().spec(task));
+        let holds_lost_apply = spec.is_some_and(|spec| spec.run.holds_lost_apply);
         if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, run: Some(_), .. }) = &mut change {
-            // A task is not in the registry during the run that creates it.
-            let spec = self.registry.task(task).or_else(|| self.tasks.view().spec(task).cloned());
-            hold.blocks |= spec.is_some_and(|spec| spec.run.holds_lost_apply);
+            hold.blocks |= holds_lost_apply;
             let open_apply = self.term.workspaces.get(task).and_then(|workspace| workspace.usage.open_apply.as_ref());
             if let Some(apply) = open_apply.filter(|apply| hold.is_from(apply.run, &apply.agent)) {
                 hold.resources.0.extend(&apply.resources);
             }
+            hold.hold_if_repeated(&holds);
+        } else if let HoldChange::Withdraw { run, agent } = &change {
+            // The apply that made a repeated loss a hold has lost nothing after all.
+            for hold in holds.iter_mut().filter(|hold| hold.reason == Reason::LostApply && hold.is_from(*run, agent)) {
+                hold.blocks &= holds_lost_apply;
+            }
         }
-        let mut holds = self.tasks.view().task_holds(task).to_vec();
         if matches!(change, HoldChange::Dismiss | HoldChange::Release(Reason::OutdatedFiles))
             && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles)
         {
