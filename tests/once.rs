@@ -96,7 +96,6 @@ fn inspect_prints_readable_plans_with_their_warnings_even_if_a_later_task_fails(
     sandbox.file(
         "a.hcl",
         r#"driver "terraform" { backend "local" {} }
-        terraform_provider "terraform" {}
         inventory "site" { command = ["cat", "list"] }
         task { name = "lb" command = ["true"] condition "services" { inventory = "site" names = ["web"] } }
         task { name = "off" command = ["true"] enabled = false }
@@ -117,11 +116,9 @@ fn inspect_prints_readable_plans_with_their_warnings_even_if_a_later_task_fails(
         "==> Plan for 'edge':",
         "Plan: 1 to add",
         r#"Warning: inventory "site" has no instances for service "wbe""#,
-        r#"Warning: the module uses the provider "terraform""#,
     ] {
         assert!(lines.any(|line| line.starts_with(start)), "{start}: {output:?}");
     }
-    assert!(log.contains(r#"task "edge": the module uses the provider"#), "the start warns too: {log}");
     assert_eq!(log.matches("inspection results, plan:\\n").count(), 2, "{log}");
     assert!(!log.contains("10.0.0.1") && !log.contains("==>"), "{log}");
 }

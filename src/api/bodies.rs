@@ -703,7 +703,7 @@ pub struct Reloaded {
     /// Tasks whose definition in this agent's files waits for a higher cluster version, each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub needs_version: BTreeMap<String, String>,
-    /// Tasks whose definition in this agent's files waits for `terraform_provider` blocks, each with the aliases.
+    /// Tasks whose definition in this agent's files waits for `terraform_provider` blocks, each with their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub needs_provider: BTreeMap<String, Vec<String>>,
     /// The request ID.

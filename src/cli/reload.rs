@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_api::bodies::Reloaded as Body;
 use quorate_api::endpoints::RELOAD;
+use quorate_core::registry::MISSING_BLOCK_ADVICE;
 
 use super::address::Address;
 use super::client::Client;
@@ -52,10 +53,10 @@ fn render(body: &Body) -> String {
             format!("An edit that also restricts runs stops the task until then: see `quorate task show {task}`");
         lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}. {note}"))));
     }
-    for (task, aliases) in body.needs_provider.iter().filter(|(task, _)| exists(task)) {
-        let reason = format!("there is no `terraform_provider` block for {}", aliases.join(", "));
-        let note = "Correct `providers` or add the block, and reload again";
-        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}. {note}"))));
+    for (task, blocks) in body.needs_provider.iter().filter(|(task, _)| exists(task)) {
+        let reason =
+            format!("there is no `terraform_provider` block for {}. {MISSING_BLOCK_ADVICE}", blocks.join(", "));
+        lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}"))));
     }
     let is_explained = |task: &String| body.needs_version.contains_key(task) || body.needs_provider.contains_key(task);
     for (task, agents) in body.waiting.iter().filter(|(task, _)| exists(task) && !is_explained(task)) {

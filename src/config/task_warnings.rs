@@ -34,24 +34,13 @@ pub fn for_sent(spec: &TaskSpec, settings: &Settings) -> Vec<String> {
     warnings.into_sorted().iter().filter(|it| it.depends_on_agent).map(to_line).collect()
 }
 
-/// Returns the mistakes that let a task's runs succeed with the wrong target or the wrong instances.
-pub fn for_status(spec: &TaskSpec, settings: &Settings) -> Vec<String> {
-    let undefined_aliases =
-        spec.provider_aliases().filter(|id| settings.may_run(spec) && settings.terraform.provider(id).is_none());
-    let mut warnings: Vec<String> = undefined_aliases
-        .map(|id| {
-            format!(
-                "no `terraform_provider` {id:?} is configured, so a run would use the provider's default target: \
-                 correct `providers`, or add the block"
-            )
-        })
-        .collect();
-    let filter_warning = spec.queries().iter().find_map(|query| match query {
+/// Returns a mistake that lets a task's runs succeed with the wrong instances.
+pub fn for_status(spec: &TaskSpec) -> Option<String> {
+    let warning = spec.queries().iter().find_map(|query| match query {
         Query::Consul(ConsulQuery::Service(service)) => consul_health_warning(&service.filter),
         _ => None,
-    });
-    warnings.extend(filter_warning.map(|it| format!("{}: {}", it.problem, it.advice)));
-    warnings
+    })?;
+    Some(format!("{}: {}", warning.problem, warning.advice))
 }
 
 /// Sets the task of each warning that lies in a `task` block. A block extends to the next one of `top_level_keys`.

@@ -532,7 +532,7 @@ fn errors_in_other_blocks_are_reported() {
         ("task \"t\" { name = \"t\" command = [\"a\"] }".to_owned(), "`task` takes no label"),
         (
             "consul { token = \"{{ env \\\"T\\\" }}\" }".to_owned(),
-            "consul, `token`: the agent's environment has no variable T",
+            "consul, `token`: the agent's environment has no variable T: set it, or use `envOrDefault` if it is optional",
         ),
         ("port = \"{{ env \\\"T\\\" }}\"".to_owned(), "templates are not supported here"),
     ]);

@@ -10,7 +10,6 @@
 //! `records::tasks` defines the registers, `coordinator` replicates them, and `task` runs the tasks.
 
 mod adoption;
-mod aliases;
 mod candidates;
 mod comparison;
 mod index;
@@ -20,6 +19,7 @@ mod migration;
 mod module_copy;
 mod module_scans;
 mod overrides;
+mod provider_blocks;
 mod reconciler;
 mod record;
 mod repository;
@@ -49,6 +49,7 @@ pub use self::local_settings::{
 pub use self::module_copy::{LoadedConfig, ModuleScan, ModuleScanRequest, ModuleScans, PendingReloadBehavior};
 use self::overrides::Setting;
 pub use self::overrides::{SettingDigests, apply_agent_overrides};
+pub use self::provider_blocks::MISSING_BLOCK_ADVICE;
 pub use self::reconciler::Reconciler;
 pub use self::record::{Hash, RuntimeChange, StoredSchedule, TaskId, TaskOrigin, TaskRecord, hash, is_hash_of};
 pub use self::repository::TaskDirectory;
@@ -114,21 +115,21 @@ pub enum RegistryError {
         "task '{0}' has no matching revision to roll back to: run `quorate task history {0}` to list its revisions"
     )]
     NoRevision(TaskName),
-    /// The leader is missing a secret or provider block that the revision references.
+    /// The leader is missing a secret that the revision references.
     #[error("this revision of task '{0}' needs {1}, which the leader does not have")]
     MissingValue(TaskName, String),
-    /// A deployment adds a provider alias that the leader does not define.
+    /// The leader is missing a provider block that the task needs.
     #[error(
         "task '{0}' would apply to a provider's default target, because no `terraform_provider` {1:?} is configured on \
-         the leader: correct `providers`, or add the block and reload the agents"
+         the leader. {MISSING_BLOCK_ADVICE}"
     )]
-    UndefinedAlias(TaskName, String),
-    /// A deployment adds a provider alias that the task's executors do not define.
+    MissingBlock(TaskName, String),
+    /// The task's executors are missing a provider block that it lists.
     #[error(
         "task '{0}' could not run, because no `terraform_provider` {1:?} is configured on the available members that \
-         match its `run_on`: correct `providers`, or add the block and reload those agents"
+         match its `run_on`. {MISSING_BLOCK_ADVICE}"
     )]
-    UndefinedExecutorAlias(TaskName, String),
+    MissingExecutorBlock(TaskName, String),
     /// Another revision was submitted since the plan.
     #[error("task '{0}' has been changed or deleted since the plan: plan it again")]
     Superseded(TaskName),
@@ -149,7 +150,7 @@ pub struct ReloadDiff {
     pub revisions: BTreeMap<TaskName, u64>,
     /// The tasks whose files on this agent are not in effect, each with the agents that are missing those files.
     pub waiting: BTreeMap<TaskName, Vec<String>>,
-    /// The tasks whose definition on this agent waits for provider blocks, each with those aliases. Every agent finds
+    /// The tasks whose definition on this agent waits for provider blocks, each with those blocks. Every agent finds
     /// its own.
     #[serde(skip)]
     pub needs_provider: BTreeMap<TaskName, BTreeSet<String>>,
@@ -299,13 +300,16 @@ impl TaskRegistry {
         self.fill_local_values(revision, &self.entry(&revision.spec.name).record).0
     }
 
-    /// Describes the secret or provider block that this agent is missing to run a task, if any.
+    /// Describes a secret or provider block that a task's revision has, and this agent is missing to run it.
     pub fn missing_value(&self, name: &str) -> Option<String> {
-        self.fill_local_values(self.revision(name)?, &self.tasks.get(name)?.record).1
+        let revision = self.revision(name)?;
+        let block = self.missing_blocks(&revision.spec).into_iter().find(|id| revision.providers.blocks.contains(id));
+        let missing_secret = || self.fill_local_values(revision, &self.entry(name).record).1;
+        block.map(|id| format!("the block terraform_provider {id:?}")).or_else(missing_secret)
     }
 
-    /// Fills in a revision's paths and secrets from this agent's configuration and the task record. Also returns what
-    /// is missing.
+    /// Fills in a revision's paths and secrets from this agent's configuration and the task record. Also describes a missing
+    /// secret.
     fn fill_local_values(&self, revision: &TaskRevision, record: &TaskRecord) -> (TaskSpec, Option<String>) {
         let mut spec = TaskSpec { enabled: record.is_enabled(), ..revision.spec.clone() };
         let machine = self.local_config.machine();
@@ -329,8 +333,7 @@ impl TaskRegistry {
         }
         secrets.0.extend(record.secrets.0.clone());
         let missing_secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));
-        let missing_block = revision.providers.blocks.difference(&machine.providers.blocks).next();
-        (spec, missing_block.map(|id| format!("the block terraform_provider {id:?}")).or(missing_secret))
+        (spec, missing_secret)
     }
 
     /// Returns the hashes of the per-agent overrides that an agent may apply to a task's next run.

@@ -92,6 +92,6 @@ impl TaskObjects for TaskObjectCodec {
     }
 
     fn status_warnings(&self, spec: &TaskSpec) -> Vec<String> {
-        task_warnings::for_status(spec, &self.settings())
+        Vec::from_iter(task_warnings::for_status(spec))
     }
 }

@@ -104,9 +104,12 @@ pub fn start_problems(
             impact: if needs_vault { Impact::Fatal(Exit::Error) } else { Impact::Warning },
         }));
     }
-    // These templates are rendered at startup.
+    // Every module needs the backend. An unset variable in a provider block fails only the tasks that list the block.
     let mut errors = Vec::from_iter(template_lookups.err().map(|error| error.to_string()));
-    errors.extend(template::local_errors(settings.terraform.clone(), env));
+    errors.extend(template::local_errors(settings.terraform.for_tasks(&[]), env));
+    let block_errors =
+        template::local_errors(quorate_terraform::Settings { backend: None, ..settings.terraform.clone() }, env);
+    errors.extend(block_errors.into_iter().filter(|error| !error.ends_with(template::UNSET_VARIABLE_ADVICE)));
     for text in errors {
         add(Err(StartProblem { text, impact: Impact::Fatal(Exit::Error) }));
     }
@@ -220,8 +223,10 @@ fn missing_secrets(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         Work::Command { .. } => BTreeMap::new(),
     };
     let env_overrides = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
+    let settings =
+        quorate_terraform::Settings { backend: None, ..settings.terraform.for_tasks(std::slice::from_ref(task)) };
     template::local_errors(
-        RunTemplates { task: task.name.to_string(), variables, run_env: env_overrides, ..RunTemplates::default() },
+        RunTemplates { task: task.name.to_string(), settings, variables, run_env: env_overrides },
         env,
     )
 }

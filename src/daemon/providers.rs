@@ -3,8 +3,8 @@
 mod failures;
 mod stable;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,7 +17,7 @@ use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
     FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
-    render_local, vault_templates,
+    render_local,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
@@ -35,37 +35,9 @@ const RUN_TOKEN_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct TemplateClients {
     vault: Option<Result<vault::Client, String>>,
     consul: Option<Result<consul::Client, String>>,
-    keys: KnownKeys,
     failed: FailedTemplates,
     /// Runs wait for the Vault token file at least until this `Now::mono` time.
     token_deadline: Duration,
-}
-
-/// The keys that this agent has read from Consul.
-#[derive(Debug, Clone, Default)]
-struct KnownKeys(Arc<Mutex<BTreeSet<String>>>);
-
-impl KnownKeys {
-    fn record(&self, path: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
-    }
-
-    /// Handles missing Consul keys. A key that this agent read earlier has been deleted, which is an error because a
-    /// run with an empty password could do harm. Other missing keys are empty as in CTS, with a warning.
-    fn check_missing(&self, missing: &[(TextLocation, String)]) -> Result<(), RenderError> {
-        let known_keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for (location, path) in missing {
-            if known_keys.contains(path) {
-                let reason = format!(
-                    "key {path:?} was deleted from Consul; set it again, or write {{{{ keyOrDefault {path:?} \"\" }}}} if it \
-                     may be missing"
-                );
-                return Err(RenderError::Template(location.clone(), reason));
-            }
-            tracing::warn!("{location}: there is no key {path:?} in Consul, so its value is empty");
-        }
-        Ok(())
-    }
 }
 
 /// The Consul and Vault responses for a set of templates.
@@ -85,13 +57,7 @@ impl TemplateClients {
             Some(vault) => Some(vault::Client::connect(vault).await.map_err(|error| error.to_string())),
             None => None,
         };
-        Self {
-            vault,
-            consul: None,
-            keys: KnownKeys::default(),
-            failed: FailedTemplates::default(),
-            token_deadline: Duration::ZERO,
-        }
+        Self { vault, consul: None, failed: FailedTemplates::default(), token_deadline: Duration::ZERO }
     }
 
     /// Revokes the remaining Vault leases.
@@ -119,22 +85,14 @@ impl TemplateClients {
         let fetched = Mutex::new(FetchedSecrets::default());
         let result = render(templates, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await;
         self.failed.record(templates, result.as_ref().err());
-        let rendered = result?;
-        self.keys.check_missing(&rendered.missing_keys)?;
-        Ok((rendered, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
+        Ok((result?, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
     }
 
     async fn fetch(&self, lookup: Lookup, fetched: &Mutex<FetchedSecrets>) -> Result<Value, FetchError> {
         let static_secret = |response| Ok(vault::Secret { body: response, is_dynamic: false, lease: None });
         let client = || self.vault().map_err(|error| FetchError(error.to_string()));
         let secret = match &lookup {
-            Lookup::Key(path) => {
-                let value = read_consul_key(self.consul.clone(), path).await.map_err(FetchError)?;
-                if !value.is_null() {
-                    self.keys.record(path);
-                }
-                static_secret(value)
-            }
+            Lookup::Key(path) => static_secret(read_consul_key(self.consul.clone(), path).await.map_err(FetchError)?),
             Lookup::Secret(path) => client()?.read(path).await,
             Lookup::SecretWrite(path, data) => client()?.write(path, &data.0).await,
             Lookup::File(_) => static_secret(Value::Null),
@@ -259,7 +217,7 @@ struct CredentialTemplates(Credentials);
 
 impl Templated for CredentialTemplates {
     fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
-        let location = |key: &str| TextLocation { block: "consul".to_owned(), key: key.to_owned(), is_strict: true };
+        let location = |key: &str| TextLocation { block: "consul".to_owned(), key: key.to_owned() };
         let mut visit_field = |key: &str, text: &mut String| {
             let location = location(key);
             visit(&location, text).map_err(|reason| RenderError::Template(location.clone(), reason.to_string()))
@@ -273,20 +231,21 @@ impl Templated for CredentialTemplates {
     }
 }
 
-/// Prepares the clients for a command that exits after one pass. Renders the driver's templates, so that errors are
-/// reported at startup, as in CTS. Those values are discarded, because each run reads them again.
+/// Prepares the clients for a command that exits after one pass. Renders the driver's templates that its tasks use, so that
+/// errors are reported at startup, as in CTS. Those values are discarded, because each run reads them again.
 pub(super) async fn render_at_startup(
     settings: Settings,
     env: &BTreeMap<String, String>,
     clients: TemplateClients,
 ) -> Result<(Settings, TemplateClients), RenderError> {
     let (settings, clients) = Box::pin(connect_to_consul(settings, env, clients)).await?;
-    clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
-    clients.render_templates(&settings.terraform, env).await?;
+    let templates = settings.terraform.for_tasks(&settings.tasks);
+    clients.wait_for_token(&templates, STARTUP_TOKEN_TIMEOUT).await;
+    clients.render_templates(&templates, env).await?;
     Ok((settings, clients))
 }
 
-/// Like [`render_at_startup`], for an agent that keeps running. A secret of the driver that cannot be read only affects
+/// Like [`render_at_startup`], for an agent that keeps running. A value of the driver that cannot be read only affects
 /// the tasks that use it.
 pub(super) async fn render_for_daemon(
     settings: Settings,
@@ -296,11 +255,6 @@ pub(super) async fn render_for_daemon(
     let (settings, mut clients) = Box::pin(connect_to_consul(settings, env, clients)).await?;
     lookups(&settings.terraform, clients.vault.is_some())?;
     let Err(error) = clients.render_templates(&settings.terraform, env).await else { return Ok((settings, clients)) };
-    // A secret that is missing a field also fails its template.
-    let vault_templates = vault_templates(settings.terraform.clone());
-    if matches!(&error, RenderError::Template(location, _) if vault_templates.iter().all(|(it, _)| it != location)) {
-        return Err(error);
-    }
     tracing::warn!("{error}; this agent cannot run the tasks that use this value until it can be read");
     // In a cluster, a run that waits this long would keep its task from an agent that has a token.
     if settings.cluster.is_none() {
@@ -432,19 +386,5 @@ mod tests {
                 "{static_secret}"
             );
         }
-    }
-
-    #[test]
-    fn a_previously_seen_key_that_was_deleted_is_an_error() {
-        let location =
-            TextLocation { block: "terraform_provider \"fw\"".to_owned(), key: "pass".to_owned(), is_strict: false };
-        let (keys, missing) = (KnownKeys::default(), [(location, "fw/pass".to_owned())]);
-        assert_eq!(keys.check_missing(&missing), Ok(()), "as in CTS");
-        keys.clone().record("fw/pass");
-        let error = keys.check_missing(&missing).unwrap_err().to_string();
-        assert!(
-            error.starts_with("terraform_provider \"fw\", `pass`: key \"fw/pass\" was deleted from Consul"),
-            "{error}"
-        );
     }
 }

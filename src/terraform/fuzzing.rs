@@ -32,7 +32,7 @@ pub fn template(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let Ok(lookups) = template::template_lookups(text) else { return false };
     if lookups.is_empty() {
-        let location = template::TextLocation { block: "fuzz".to_owned(), key: "it".to_owned(), is_strict: false };
+        let location = template::TextLocation { block: "fuzz".to_owned(), key: "it".to_owned() };
         let env = BTreeMap::from([("A".to_owned(), r#"{"list": [1, "ü", null]}"#.to_owned())]);
         drop(template::render_local(&(location, text.to_owned()), &env));
     }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_cluster::collections::Sort as _;
+use quorate_core::definition::spec::{TaskSpec, Work};
 use serde_json::{Map, Value};
 
 /// `driver "terraform"` and all `terraform_provider` blocks. The default is for a configuration without them.
@@ -68,15 +69,17 @@ pub struct Provider {
     pub task_env: BTreeMap<String, String>,
     /// Whether the arguments contain template values, and so are passed in the environment instead of a file.
     pub passes_args_in_env: bool,
-    /// Whether a reload added the block. A missing environment variable is then an error instead of an empty value,
-    /// because the agent may get that variable only with its next start.
-    pub is_from_reload: bool,
 }
 
 impl Provider {
     /// Whether this argument is `true` or `"true"`.
     pub fn flag(&self, name: &str) -> bool {
         self.args.get(name).is_some_and(|value| *value == true || *value == "true")
+    }
+
+    /// Whether the block configures anything. One that does not selects the provider's defaults.
+    pub fn has_settings(&self) -> bool {
+        !self.args.is_empty() || !self.task_env.is_empty()
     }
 
     /// Returns the name used in a task's `providers` list: `name` or `name.alias`.
@@ -94,6 +97,16 @@ impl Settings {
         self.providers.iter().find(|provider| provider.id() == id)
     }
 
+    /// Returns these settings with only the provider blocks that the given tasks list.
+    #[must_use]
+    pub fn for_tasks(&self, tasks: &[TaskSpec]) -> Self {
+        let lists =
+            |task: &TaskSpec, id: &String| matches!(&task.work, Work::Terraform(work) if work.providers.contains(id));
+        let mut settings = self.clone();
+        settings.providers.retain(|provider| tasks.iter().any(|task| lists(task, &provider.id())));
+        settings
+    }
+
     /// Returns these settings plus the provider blocks and `required_providers` entries that only `reloaded` has.
     ///
     /// Edits and removals wait for a restart. Otherwise any SIGHUP would activate a staged address, and a briefly missing
@@ -105,7 +118,7 @@ impl Settings {
             settings.required_providers.entry(name.clone()).or_insert_with(|| requirement.clone());
         }
         let new_blocks = reloaded.providers.iter().filter(|provider| self.provider(&provider.id()).is_none());
-        settings.providers.extend(new_blocks.map(|provider| Provider { is_from_reload: true, ..provider.clone() }));
+        settings.providers.extend(new_blocks.cloned());
         settings
     }
 
@@ -114,7 +127,6 @@ impl Settings {
         let normalized = |settings: &Self| {
             let mut settings = settings.clone();
             settings.providers.stable_sort_by_key(Provider::id);
-            settings.providers.iter_mut().for_each(|provider| provider.is_from_reload = false);
             settings
         };
         normalized(self) == normalized(other)

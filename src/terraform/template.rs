@@ -104,6 +104,9 @@ pub enum RenderError {
     TimedOut(TextLocation, Lookup),
 }
 
+/// How the error for an unset environment variable ends.
+pub const UNSET_VARIABLE_ADVICE: &str = "set it, or use `envOrDefault` if it is optional";
+
 /// The result of rendering templates.
 #[derive(Debug)]
 pub struct RenderedTemplates<T> {
@@ -111,8 +114,6 @@ pub struct RenderedTemplates<T> {
     pub texts: T,
     /// The values from the environment, files and Vault, which must be redacted.
     pub secrets: Vec<String>,
-    /// Keys that do not exist in Consul, each with the location that uses it. Their values are empty, as in CTS.
-    pub missing_keys: Vec<(TextLocation, String)>,
 }
 
 /// Whether the text is a template.
@@ -310,14 +311,14 @@ fn evaluate_round<T: Templated>(
     round: usize,
 ) -> Result<Round<T>, RenderError> {
     let mut rendered = texts.clone();
-    let (mut secrets, mut missing_keys, mut pending_lookups) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut secrets = Vec::new();
+    let mut pending_lookups = BTreeMap::new();
     rendered.visit_strings(&mut |location, text| {
         let Some(nodes) = parse::template(text).map_err(TemplateError)? else { return Ok(()) };
-        match evaluate(&nodes, env, fetched, location.is_strict) {
+        match evaluate(&nodes, env, fetched) {
             Ok(output) => {
                 *text = output.text;
                 secrets.extend(output.secrets);
-                missing_keys.extend(output.missing_keys.into_iter().map(|key| (location.clone(), key)));
             }
             Err(EvalError::NeedsLookup(_)) if round == LOOKUPS_MAX => {
                 return Err(TemplateError(format!("the template reads more than {LOOKUPS_MAX} values")));
@@ -330,7 +331,7 @@ fn evaluate_round<T: Templated>(
         Ok(())
     })?;
     Ok(if pending_lookups.is_empty() {
-        Round::Done(RenderedTemplates { texts: rendered, secrets, missing_keys })
+        Round::Done(RenderedTemplates { texts: rendered, secrets })
     } else {
         Round::NeedsLookups(pending_lookups)
     })

@@ -1,7 +1,8 @@
 //! Finds the providers that a module uses without their `terraform_provider` block, because the task does not list them.
 //!
-//! Terraform then configures such a provider with its defaults, so a run may change another system and succeed. A file
-//! that cannot be read or parsed is skipped, and Terraform reports the cause.
+//! Terraform then configures such a provider with its defaults, so a run may change another system and succeed. A block
+//! without settings selects those defaults anyway, and the built-in provider has no target. A file that cannot be read or
+//! parsed is skipped, and Terraform reports the cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,6 +16,8 @@ use super::module_syntax::{self, ModuleFiles};
 use super::revision::{TerraformCli, installed_configuration};
 use super::{Provider, Settings};
 
+/// The provider of `terraform_data` and `terraform_remote_state`.
+const BUILT_IN_PROVIDER: &str = "terraform";
 /// The blocks whose first label is a type that belongs to a provider.
 const PROVIDER_BLOCKS: [&str; 4] = ["resource", "data", "ephemeral", "action"];
 
@@ -32,9 +35,12 @@ fn warnings(work: &TerraformWork, settings: &Settings, read_modules: impl FnOnce
     let type_of = |name: &str| {
         provider_type(settings.required_providers.get(name).and_then(|it| it.source.as_deref()).unwrap_or(name))
     };
-    let listed = work.providers.iter().map(|id| type_of(id.split('.').next().unwrap_or_default())).collect_set();
+    // An alias always has a block where the task runs.
+    let listed_blocks = work.providers.iter().filter(|id| id.contains('.') || settings.provider(id).is_some());
+    let mut exempt = listed_blocks.map(|id| type_of(id.split('.').next().unwrap_or_default())).collect_set();
+    exempt.insert(BUILT_IN_PROVIDER.to_owned());
     let mut unlisted: BTreeMap<String, Vec<&Provider>> = BTreeMap::new();
-    for provider in settings.providers.iter().filter(|it| !listed.contains(&type_of(&it.name))) {
+    for provider in settings.providers.iter().filter(|it| it.has_settings() && !exempt.contains(&type_of(&it.name))) {
         unlisted.entry(type_of(&provider.name)).or_default().push(provider);
     }
     if unlisted.is_empty() {
@@ -44,8 +50,8 @@ fn warnings(work: &TerraformWork, settings: &Settings, read_modules: impl FnOnce
     let warning = |(name, blocks): (&String, &Vec<&Provider>)| {
         let ids: Vec<String> = blocks.iter().map(|it| format!("{:?}", it.id())).collect();
         format!(
-            "the module uses the provider {name:?}, but the task does not list it, so the provider ignores its \
-             `terraform_provider` block and uses its default target: add {} to the task's `providers`",
+            "the module uses the provider {name:?}, but the task lists none of its `terraform_provider` blocks, so it would \
+             use its default target: add {} to the task's `providers`. To select the defaults, list an empty block",
             ids.join(" or ")
         )
     };
@@ -159,15 +165,16 @@ mod tests {
 
     const KEYS: &str = "resource \"consul_keys\" \"it\" {}\n";
 
-    /// Returns the warnings for a module that calls `./child`, on an agent with two blocks for `consul`.
+    /// Returns the warnings for a module that calls `./child`, on an agent with blocks for four providers.
     fn check(listed: &[&str], file: &str, text: &str) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("child")).unwrap();
         std::fs::write(dir.path().join("call.tf"), "module \"child\" { source = \"./child\" }").unwrap();
         std::fs::write(dir.path().join(file), text).unwrap();
-        let block = |alias: Option<&str>| Provider {
-            name: "consul".into(),
+        let block = |name: &str, alias: Option<&str>| Provider {
+            name: name.into(),
             alias: alias.map(Into::into),
+            args: [("address".to_owned(), "device".into())].into_iter().collect(),
             ..Provider::default()
         };
         let work = TerraformWork {
@@ -176,7 +183,15 @@ mod tests {
             providers: listed.iter().map(ToString::to_string).collect(),
             variables: BTreeMap::new(),
         };
-        in_local_module(&work, &Settings { providers: vec![block(None), block(Some("east"))], ..Settings::default() })
+        let empty = Provider { name: "local".into(), ..Provider::default() };
+        let providers = vec![
+            block("consul", None),
+            block("consul", Some("east")),
+            block("dns", Some("east")),
+            block("terraform", None),
+            empty,
+        ];
+        in_local_module(&work, &Settings { providers, ..Settings::default() })
     }
 
     #[test]
@@ -191,8 +206,14 @@ mod tests {
         ] {
             let warnings = check(&["other"], file, text);
             let advice = r#"add "consul" or "consul.east" to the task's `providers`"#;
-            assert!(matches!(&warnings[..], [warning] if warning.ends_with(advice)), "{text}: {warnings:?}");
+            assert!(matches!(&warnings[..], [warning] if warning.contains(advice)), "{text}: {warnings:?}");
         }
+    }
+
+    #[test]
+    fn a_name_without_a_block_lists_none_of_the_aliased_blocks() {
+        let warnings = check(&["dns"], "a.tf", "resource \"dns_a_record_set\" \"it\" {}");
+        assert!(matches!(&warnings[..], [warning] if warning.contains(r#"add "dns.east" to"#)), "{warnings:?}");
     }
 
     #[test]
@@ -200,6 +221,8 @@ mod tests {
         for (listed, file, text) in [
             ("consul", "a.tf", KEYS),
             ("consul.east", "a.tf", KEYS),
+            ("consul.only_on_the_executor", "a.tf", KEYS),
+            ("other", "a.tf", "resource \"terraform_data\" \"it\" {}"),
             ("other", "a.tf", "resource \"local_file\" \"consul_keys\" {}"),
             ("other", "a.tf", "resource \"consul_keys\" \"it\" { provider = consul.own }"),
             ("other", "a.tf", &format!("provider \"consul\" {{ address = \"a\" }}\n{KEYS}")),

@@ -251,7 +251,7 @@ impl Files {
         let comparison = stored.compare_files(&task_registry, self.transport.me.as_str());
         self.publish_differing_modules(&comparison.modules);
         let mut reload_diff = self.send_report(comparison.report, report_seq).await.unwrap_or_default();
-        reload_diff.needs_provider = task_registry.tasks_awaiting_aliases();
+        reload_diff.needs_provider = task_registry.tasks_awaiting_blocks();
         if stored.is_empty() && reply.is_none() {
             return;
         }

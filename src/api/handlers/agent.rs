@@ -54,7 +54,7 @@ pub(crate) async fn reload(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
         differs: with_string_keys(&report.definition_diffs),
         needs_restart: report.needs_restart,
         needs_version: report.needs_version.into_iter().map(|(task, reason)| (task.to_string(), reason)).collect_map(),
-        needs_provider: needs_provider.map(|(task, aliases)| (task.to_string(), Vec::from_iter(aliases))).collect_map(),
+        needs_provider: needs_provider.map(|(task, blocks)| (task.to_string(), Vec::from_iter(blocks))).collect_map(),
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))

@@ -63,5 +63,5 @@ pub(super) fn credential(
 }
 
 fn located(raw: &Spanned<String>, (block, key): (&str, &str)) -> (TextLocation, String) {
-    (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone())
+    (TextLocation { block: block.to_owned(), key: key.to_owned() }, raw.value.clone())
 }

@@ -167,9 +167,14 @@ pub(crate) fn warn_undefined_providers(
         let cts_help =
             cts_block.map(|id| format!("CTS would use the first block, {id:?}: to use it, list {id:?} in `providers`"));
         if !ids.contains(&provider.value.as_str()) {
+            let effect = if provider.value.contains('.') {
+                "the task does not run until it has that block; an empty one selects the provider's defaults"
+            } else {
+                "the provider uses its defaults, unless the task has had a block for it; an empty block selects them"
+            };
             let warning =
                 Diagnostic::agent_warning(format!("no `terraform_provider` {:?} is configured", provider.value))
-                    .at(&provider.span, "an empty provider block is written");
+                    .at(&provider.span, effect);
             let suggestion = || Some(format!("did you mean {:?}?", closest_match(&provider.value, &ids)?));
             problems.add(match cts_help.or_else(suggestion) {
                 Some(help) => warning.help(help),

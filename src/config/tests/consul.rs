@@ -199,7 +199,7 @@ fn a_percentage_guard_needs_a_buffer_period_or_a_minimum() {
     ] {
         let settings = with(&format!("{global}\n{}", task(&format!("max_change_percent = 50 {own}"))), &[]);
         let spec = &settings.tasks[0];
-        let counts = [for_configured("t", &settings), for_sent(spec, &settings), for_status(spec, &settings)]
+        let counts = [for_configured("t", &settings), for_sent(spec, &settings), Vec::from_iter(for_status(spec))]
             .map(|warnings| warnings.concat().matches("set `min_instances`").count());
         assert_eq!(counts, [usize::from(warns), usize::from(warns), 0], "{global} {own}");
     }

@@ -123,7 +123,7 @@ fn settings_without_effect_are_reported() {
 
 #[test]
 fn only_an_agent_that_may_run_a_task_warns_about_a_missing_provider_block() {
-    use crate::task_warnings::{for_configured, for_sent, for_status};
+    use crate::task_warnings::{for_configured, for_sent};
 
     for (executors, run_on, warns) in [
         ("members", r#"ids = ["b"]"#, false),
@@ -139,7 +139,7 @@ fn only_an_agent_that_may_run_a_task_warns_about_a_missing_provider_block() {
             task {{ name = "t" module = "org/m/fw" providers = ["fw.edge"] run_on {{ {run_on} }} }}"#
         ));
         let spec = &settings.tasks[0];
-        for warnings in [for_configured("t", &settings), for_sent(spec, &settings), for_status(spec, &settings)] {
+        for warnings in [for_configured("t", &settings), for_sent(spec, &settings)] {
             assert_eq!(warnings.concat().contains("fw.edge"), warns, "{executors}, {run_on}: {warnings:?}");
         }
     }

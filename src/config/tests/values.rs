@@ -61,7 +61,7 @@ fn a_consul_filter_that_admits_critical_instances_has_a_warning() {
         let settings = good(&(task(&format!("command = [\"true\"] {condition}")) + "\nclient_type = \"test\""));
         let warnings = task_warnings::for_configured("t", &settings);
         assert_eq!(warnings.len(), expected, "{filter}: {warnings:?}");
-        assert_eq!(task_warnings::for_status(&settings.tasks[0], &settings), warnings);
+        assert_eq!(Vec::from_iter(task_warnings::for_status(&settings.tasks[0])), warnings);
     }
 }
 

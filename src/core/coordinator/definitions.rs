@@ -180,9 +180,9 @@ pub(super) fn reload(
     let pending_tasks = Adoption::pending_tasks(&state.registry, &leader.agents.leader, &leader.agents);
     let mut diff =
         ReloadDiff { still_deleted, waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };
-    diff.needs_provider = state.registry.tasks_awaiting_aliases();
-    for (task, aliases) in &diff.needs_provider {
-        warn!(task = task.as_str(), "the task's configuration waits for the `terraform_provider` blocks {aliases:?}");
+    diff.needs_provider = state.registry.tasks_awaiting_blocks();
+    for (task, blocks) in &diff.needs_provider {
+        warn!(task = task.as_str(), "the task's configuration waits for the `terraform_provider` blocks {blocks:?}");
     }
     // A deployed task gets no revision from the files, but its runs use a new block, as they would after a restart.
     let mut redirected = state.registry.tasks_with_new_block(&old_registry);

@@ -390,8 +390,8 @@ impl From<RegistryError> for ChangeError {
             RegistryError::Unknown(task) => Self::Unknown(task),
             RegistryError::NotInFiles(_)
             | RegistryError::NoRevision(_)
-            | RegistryError::UndefinedAlias(..)
-            | RegistryError::UndefinedExecutorAlias(..) => Self::Invalid(error.to_string()),
+            | RegistryError::MissingBlock(..)
+            | RegistryError::MissingExecutorBlock(..) => Self::Invalid(error.to_string()),
             RegistryError::MissingValue(..) | RegistryError::Superseded(_) => Self::Conflict(error.to_string()),
         }
     }

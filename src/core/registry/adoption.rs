@@ -12,7 +12,7 @@ mod edits;
 mod pending_changes;
 mod reports;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
@@ -199,11 +199,6 @@ impl<'a> AdoptionContext<'a> {
         } else {
             self.task.latest().map(|it| &it.spec)
         }
-    }
-
-    /// Returns the aliases of [`Self::local_spec`] whose blocks the leader waits for.
-    pub(super) fn pending_aliases(&self) -> BTreeSet<String> {
-        self.local_spec().map(|spec| self.registry.pending_aliases(spec)).unwrap_or_default()
     }
 
     /// Returns what the leader read from the module directory that [`Self::local_spec`] references.

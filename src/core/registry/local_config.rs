@@ -1,7 +1,7 @@
 //! This agent's files for each task: its configuration, and what the driver last read from the local module
 //! directories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
@@ -25,8 +25,6 @@ pub struct LocalConfig {
     settings: Arc<[SettingDigests]>,
     /// The definition hash in [`Self::code_hashes`] for each of `specs`.
     block_digests: Arc<[Digest]>,
-    /// Each task and provider alias that the configuration has had since startup.
-    startup_aliases: Arc<BTreeSet<(TaskName, String)>>,
     /// Each module as last read from disk while it matched the loaded configuration.
     module_scans: Arc<ModuleScans>,
     /// Each module as most recently read from disk. It may contain an edit that no run has used yet, or require a
@@ -37,7 +35,7 @@ pub struct LocalConfig {
 impl LocalConfig {
     /// Creates the state for an agent with these configured tasks that has not read any module directory yet.
     pub fn new(specs: Vec<TaskSpec>, machine: LocalSettings) -> Self {
-        let mut config = Self { machine: machine.into(), startup_aliases: aliases(&specs).into(), ..Self::default() };
+        let mut config = Self { machine: machine.into(), ..Self::default() };
         config.set_specs(specs);
         config
     }
@@ -51,7 +49,6 @@ impl LocalConfig {
         self.settings = specs.iter().map(SettingDigests::from_spec).collect();
         self.block_digests = specs.iter().map(|spec| portable_spec(spec).into_written_form().block_digest()).collect();
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect_map());
-        self.startup_aliases = Arc::new(&*self.startup_aliases & &aliases(&specs));
         self.specs = specs.into();
         self.module_scans = Arc::default();
         self.latest_scans = Arc::default();
@@ -74,12 +71,6 @@ impl LocalConfig {
     /// Returns the configured task with this name.
     pub fn spec(&self, name: &str) -> Option<&TaskSpec> {
         self.position(name).map(|index| &self.specs[index])
-    }
-
-    /// Whether a reload gave a configured task this provider alias.
-    pub(super) fn is_reloaded_alias(&self, name: &TaskName, id: &String) -> bool {
-        self.spec(name).is_some_and(|spec| spec.provider_aliases().any(|alias| alias == id))
-            && !self.startup_aliases.contains(&(name.clone(), id.clone()))
     }
 
     /// Returns a task's position in the configuration.
@@ -218,8 +209,4 @@ impl LocalConfig {
             parts: module_scan.map(|module_scan| module_scan.code_digests.clone()).unwrap_or_default(),
         }
     }
-}
-
-fn aliases(specs: &[TaskSpec]) -> BTreeSet<(TaskName, String)> {
-    specs.iter().flat_map(|spec| spec.provider_aliases().map(|id| (spec.name.clone(), id.clone()))).collect_set()
 }

@@ -74,11 +74,6 @@ impl Providers {
         format!("its configuration has no terraform_provider {id:?}")
     }
 
-    /// Whether the provider in `name.alias` has any block.
-    pub(super) fn has_block_for_provider_of(&self, id: &str) -> bool {
-        self.blocks.iter().any(|block| block.split('.').next() == id.split('.').next())
-    }
-
     /// Returns the providers that this task uses.
     #[must_use]
     pub fn used_by(&self, spec: &TaskSpec) -> Self {

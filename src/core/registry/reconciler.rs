@@ -172,7 +172,7 @@ impl<'a> Reconciler<'a> {
         let decision = self.adoption_context(name).decide_for_leader_only();
         self.apply(name, &decision);
         // Files that wait must still count as a change.
-        if !matches!(decision, Decision::Ignore(IgnoreReason::ClusterVersion | IgnoreReason::UndefinedAlias)) {
+        if !matches!(decision, Decision::Ignore(IgnoreReason::ClusterVersion | IgnoreReason::MissingBlock)) {
             self.assume_all_have_local_config(name);
         }
         decision
@@ -215,30 +215,20 @@ impl<'a> Reconciler<'a> {
         if !was_settled {
             self.handle_event(name, Event::Decided);
         }
+        self.registry.record_new_blocks(name, self.leader.origin.at);
         decision
     }
 
     /// Updates the registry if the decision is that files take effect.
     fn apply(&mut self, name: &TaskName, decision: &Decision) {
-        match decision {
-            Decision::Ignore(IgnoreReason::ClusterVersion) => {
-                warn!(
-                    task = name.as_str(),
-                    "the task's configuration stays pending until the cluster version is raised"
-                );
-            }
-            Decision::Ignore(IgnoreReason::UndefinedAlias) => {
-                self.store_suspect_aliases(name, self.adoption_context(name).pending_aliases());
-            }
-            _ => {}
+        if *decision == Decision::Ignore(IgnoreReason::ClusterVersion) {
+            warn!(task = name.as_str(), "the task's configuration stays pending until the cluster version is raised");
         }
         let Decision::Adopt(files, effect) = decision.clone() else { return };
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {
-                let aliases = self.registry.suspect_aliases(&revision.spec);
                 self.registry.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
-                self.store_suspect_aliases(name, aliases);
             }
             AdoptionEffect::Remove => {
                 self.handle_event_and_edit(name, Event::Removed(files), Task::delete);
@@ -248,16 +238,6 @@ impl<'a> Reconciler<'a> {
                 self.handle_event(name, Event::CodeHashed);
             }
         }
-    }
-
-    /// Stores the provider aliases that a reload gave a task without their blocks. Earlier ones stay while a rollback
-    /// could restore them.
-    fn store_suspect_aliases(&mut self, name: &TaskName, aliases: BTreeSet<String>) {
-        self.registry.edit(name, self.leader.origin.at, |Task { record, revisions }| {
-            let restorable = revisions.iter().flat_map(|revision| revision.aliases_without_block()).collect_set();
-            record.suspect_aliases.retain(|alias| restorable.contains(alias));
-            record.suspect_aliases.extend(aliases);
-        });
     }
 
     /// Records that the latest revision was created from the leader's `files`. For `with_definition`, see

@@ -1,6 +1,6 @@
 //! The stored record of one task.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -73,9 +73,6 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "redeployed")]
     pub redeployed_revision: u64,
-    /// The provider aliases that a reload gave the task without their blocks. No leader runs one without its block.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) suspect_aliases: BTreeSet<String>,
     /// Fields added by later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -99,7 +96,6 @@ impl Default for TaskRecord {
             secrets: Secrets::default(),
             directory: None,
             redeployed_revision: 0,
-            suspect_aliases: BTreeSet::new(),
             unknown: UnknownFields::default(),
         }
     }

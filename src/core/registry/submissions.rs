@@ -76,17 +76,6 @@ impl Submission {
         self.base.latest()
     }
 
-    /// Returns the provider aliases that the leader does not define, and that a deployment adds or the task waits for.
-    pub(crate) fn new_unknown_aliases(&self) -> impl Iterator<Item = &String> {
-        let is_new = |id: &String| {
-            !matches!(self.source, Source::Rollback(_) | Source::Upgrade)
-                && self.base.desired().is_none_or(|base| base.spec.provider_aliases().all(|it| it != id))
-        };
-        self.revision
-            .aliases_without_block()
-            .filter(move |id| is_new(id) || self.base.record.suspect_aliases.contains(*id))
-    }
-
     /// Whether the module is read from the leader's disk instead of being uploaded.
     fn uses_local_module(&self) -> bool {
         self.files.is_some() || matches!(self.source, Source::Uploaded { module: None, .. })
@@ -162,7 +151,8 @@ impl TaskRegistry {
         leader: &LeaderInfo,
     ) -> TaskRevision {
         let task = self.entry(&spec.name);
-        let revision = TaskRevision::new(spec, &self.local_config.machine().providers);
+        let mut revision = TaskRevision::new(spec, &self.local_config.machine().providers);
+        self.add_known_blocks(&mut revision);
         if !leader.stores_modules {
             return revision;
         }
@@ -285,6 +275,7 @@ impl TaskRegistry {
         {
             keep_confinement(&mut revision.spec, &desired.spec);
         }
+        self.add_known_blocks(&mut revision);
         revision.author = author;
         revision.cause = cause;
         self.assign_number_and_time(&mut revision, leader);

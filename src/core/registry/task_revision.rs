@@ -247,11 +247,6 @@ impl TaskRevision {
         RevisionContent { id: module.id(), variables: plain_variables(&self.spec), ..content }
     }
 
-    /// Returns the provider aliases that had no block when the revision was created.
-    pub(super) fn aliases_without_block(&self) -> impl Iterator<Item = &String> {
-        self.spec.provider_aliases().filter(|id| !self.providers.blocks.contains(*id))
-    }
-
     /// Whether a run must still fetch and validate its module.
     pub fn needs_validation(&self) -> bool {
         self.module.as_ref().is_some_and(|module| !module.is_validated)

@@ -2,7 +2,7 @@
 //! (`tests/sim/agent/stories.rs`).
 
 mod adoption;
-mod aliases;
+mod provider_blocks;
 mod rollback;
 mod variants;
 mod version;

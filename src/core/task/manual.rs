@@ -134,6 +134,15 @@ impl ManualRun {
         matches!(self, Self::Terraform(command) if command.name == "import")
     }
 
+    /// Whether the run reads or changes real resources.
+    pub fn uses_providers(&self) -> bool {
+        match self {
+            Self::Terraform(command) => matches!(command.name, "plan" | "refresh" | "import"),
+            Self::PlanDestroy | Self::Destroy { .. } => true,
+            Self::MoveState { .. } | Self::PushUnsaved { .. } => false,
+        }
+    }
+
     /// Whether the run may write the Terraform state.
     pub fn writes_state(&self) -> bool {
         match self {

@@ -64,7 +64,7 @@ mod tests {
     #[tokio::test]
     async fn stable_rendering_ignores_only_dynamic_secret_values() {
         let stable = async |role: &str, field: &str, password: &str, host: &str| {
-            let place = TextLocation { block: String::new(), key: String::new(), is_strict: true };
+            let place = TextLocation { block: String::new(), key: String::new() };
             let text = format!(
                 r#"{{{{ with secret "{role}" }}}}{{{{ .Data.{field} }}}}{{{{ end }}}}@{{{{ with secret "kv" }}}}{{{{ .Data.host }}}}{{{{ end }}}}"#
             );

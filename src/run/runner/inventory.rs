@@ -34,8 +34,7 @@ pub fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Ar
 
 fn file_token(task: &TaskSpec, environment: &Environment) -> Option<Credential> {
     let text = task.run.env.as_ref()?.set.get(TOKEN_VARIABLE)?.clone();
-    let location =
-        TextLocation { block: format!("inventory {:?}", task.name), key: "token".to_owned(), is_strict: true };
+    let location = TextLocation { block: format!("inventory {:?}", task.name), key: "token".to_owned() };
     let env = environment.agent_env.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
     Some(template::credential("", (location, text), &env.collect_map(), |text| is_single_line(text.trim())))
 }

@@ -18,8 +18,6 @@ pub(super) struct Output {
     pub(super) text: String,
     /// The parts of the output that must be redacted, and the secrets that they were derived from.
     pub(super) secrets: Vec<String>,
-    /// Missing keys that were rendered as empty strings.
-    pub(super) missing_keys: Vec<String>,
 }
 
 /// Why evaluation stopped without a result.
@@ -36,16 +34,15 @@ impl From<String> for EvalError {
     }
 }
 
-/// Evaluates a template. A missing variable or key is an error if `is_strict` is set, and otherwise empty, as in CTS.
+/// Evaluates a template.
 pub(super) fn evaluate(
     nodes: &[Node],
     env: &BTreeMap<String, String>,
     fetched: &BTreeMap<Lookup, Value>,
-    is_strict: bool,
 ) -> Result<Output, EvalError> {
     let dot = TrackedValue { missing: Some(MissingValue::Dot), ..TrackedValue::default() };
     let variables = vec![("$", dot.clone())];
-    let mut evaluator = Evaluator { env, fetched, is_strict, variables, work: 0, output: Output::default() };
+    let mut evaluator = Evaluator { env, fetched, variables, work: 0, output: Output::default() };
     evaluator.nodes(nodes, &dot)?;
     Ok(evaluator.output)
 }
@@ -146,7 +143,6 @@ enum Flow {
 struct Evaluator<'a> {
     env: &'a BTreeMap<String, String>,
     fetched: &'a BTreeMap<Lookup, Value>,
-    is_strict: bool,
     /// The variables in scope, innermost last.
     variables: Vec<(&'a str, TrackedValue)>,
     work: usize,
@@ -185,7 +181,7 @@ impl<'a> Evaluator<'a> {
             self.assign(pipeline, &[&item]);
             return Ok(());
         }
-        self.check_present(&item)?;
+        Self::check_present(&item)?;
         let text = item.text()?;
         self.write(&text)?;
         let secrets = item.is_secret.then_some(text).into_iter().chain(item.derived_from);
@@ -310,7 +306,7 @@ impl<'a> Evaluator<'a> {
             "and" | "or" => arguments.pop().unwrap_or_default(),
             "index" => self.index(arguments)?,
             _ if call.function.is_lookup() => self.read(name, arguments)?,
-            _ => self.compute(call, arguments)?,
+            _ => Self::compute(call, arguments)?,
         };
         self.consume_budget(item.size())?;
         Ok(item)
@@ -320,7 +316,7 @@ impl<'a> Evaluator<'a> {
         let mut arguments = arguments.into_iter();
         let mut item = arguments.next().unwrap_or_default();
         for key in arguments {
-            self.check_present(&key)?;
+            Self::check_present(&key)?;
             let segment = key.text()?;
             let element = match &item.value {
                 Value::Array(items) => segment.parse().ok().and_then(|i: usize| items.get(i)),
@@ -332,12 +328,12 @@ impl<'a> Evaluator<'a> {
         Ok(item)
     }
 
-    fn compute(&mut self, call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
+    fn compute(call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
         let values: Vec<&Value> = arguments.iter().map(|item| &item.value).collect();
         if call.function.inspects_only() {
             return call.function.apply(&values).map(TrackedValue::plain);
         }
-        arguments.iter().try_for_each(|item| self.check_present(item))?;
+        arguments.iter().try_for_each(Self::check_present)?;
         let mut result = TrackedValue::plain(call.function.apply(&values)?);
         // Each part of a concatenated string may appear on its own, so redact the parts too.
         let concatenates = call.function.name.starts_with("print");
@@ -352,7 +348,7 @@ impl<'a> Evaluator<'a> {
     /// Calls a function that reads an external value.
     fn read(&mut self, name: &str, mut arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
         let default = if name.ends_with("OrDefault") { arguments.pop() } else { None };
-        arguments.iter().try_for_each(|item| self.check_present(item))?;
+        arguments.iter().try_for_each(Self::check_present)?;
         let mut texts = arguments.iter().map(TrackedValue::text).collect::<Result<Vec<_>, _>>()?.into_iter();
         let target = texts.next().unwrap_or_default();
         let values = self.fetched;
@@ -381,21 +377,18 @@ impl<'a> Evaluator<'a> {
         })
     }
 
-    /// Checks that a value exists. A missing field is always an error, because Go would print `<no value>`, and
-    /// Terraform would apply that.
-    fn check_present(&mut self, item: &TrackedValue) -> Result<(), String> {
+    /// Checks that a value exists. Go would print nothing or `<no value>`, and Terraform would apply that.
+    fn check_present(item: &TrackedValue) -> Result<(), String> {
         match &item.missing {
-            Some(MissingValue::Variable(name)) if self.is_strict => {
-                Err(format!("the agent's environment has no variable {name}"))
+            Some(MissingValue::Variable(name)) => {
+                Err(format!("the agent's environment has no variable {name}: {}", super::UNSET_VARIABLE_ADVICE))
             }
-            Some(MissingValue::Key(path)) if self.is_strict => Err(format!("there is no key {path:?} in Consul")),
             Some(MissingValue::Key(path)) => {
-                self.output.missing_keys.push(path.clone());
-                Ok(())
+                Err(format!("there is no key {path:?} in Consul: set it, or use `keyOrDefault` if it is optional"))
             }
             Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path)),
             Some(MissingValue::Dot) => Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path)),
-            Some(MissingValue::Variable(_)) | None => Ok(()),
+            None => Ok(()),
         }
     }
 }

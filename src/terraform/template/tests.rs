@@ -58,9 +58,12 @@ async fn go_template_syntax_is_supported() {
             r#"{{ with secret "pki/issue/x" "cn = a=b" "" }}{{ .Data | toJSON }}{{ .Auth.ClientToken }}{{ end }}"#,
             r#"{"cn":"a=b"}made"#,
         ),
-        ("a \n{{-\n/* }} */ -}} {{env \"ABSENT\"}}{{ \"}}\\x41\\u00fc\" }}{{ print 1 -2 `x` 0x10 }}", "a}}Aü1 -2x16"),
         (
-            r#"{{ $n := env "X" }}{{ range 9 }}{{ if eq . 1 }}{{ continue }}{{ end }}{{ $n = print $n . }}{{ if eq . 3 }}{{ break }}{{ end }}{{ end }}{{ $n }}"#,
+            "a \n{{-\n/* }} */ -}} {{envOrDefault \"ABSENT\" \"\"}}{{ \"}}\\x41\\u00fc\" }}{{ print 1 -2 `x` 0x10 }}",
+            "a}}Aü1 -2x16",
+        ),
+        (
+            r#"{{ $n := envOrDefault "X" "" }}{{ range 9 }}{{ if eq . 1 }}{{ continue }}{{ end }}{{ $n = print $n . }}{{ if eq . 3 }}{{ break }}{{ end }}{{ end }}{{ $n }}"#,
             "023",
         ),
     ] {
@@ -129,19 +132,19 @@ async fn an_unresolved_template_is_an_error_with_its_location() {
     refuse("{{ with secret \"kv/fw\" }}{{ .Data.no }}{{ end }}", "has no `.Data.no`").await;
     refuse("{{ with secret \"secret/data/fw?version=2\" }}{{ .Data }}{{ end }}", "in `.Data.data`").await;
     refuse("{{ with secret \"kv/fw\" }}x", "without {{ end }}").await;
-    refuse("{{ env \"X\" }}{{ end }}", "without a block").await;
-    refuse("{{ env \"X\" }}{{ .Data.x }}", "outside of").await;
-    refuse("{{ env \"X\" }}{{ range services }}{{ end }}", "is not supported; use the functions env").await;
-    refuse("{{ env \"X\" | printf \"%s %s\" }}", "one matching value for each").await;
-    refuse("{{ env \"X\" \"Y\" }}", "`env` takes 1 argument(s) but got 2").await;
-    refuse("{{ env \"X\" }}{{ if 1 }}{{ $a := 1 }}{{ end }}{{ $a }}", "$a is not defined").await;
+    refuse("{{ env \"FW_HOST\" }}{{ end }}", "without a block").await;
+    refuse("{{ env \"FW_HOST\" }}{{ .Data.x }}", "outside of").await;
+    refuse("{{ env \"FW_HOST\" }}{{ range services }}{{ end }}", "is not supported; use the functions env").await;
+    refuse("{{ env \"FW_HOST\" | printf \"%s %s\" }}", "one matching value for each").await;
+    refuse("{{ env \"FW_HOST\" \"Y\" }}", "`env` takes 1 argument(s) but got 2").await;
+    refuse("{{ env \"FW_HOST\" }}{{ if 1 }}{{ $a := 1 }}{{ end }}{{ $a }}", "$a is not defined").await;
     refuse("{{ with secret \"kv/fw\" }}{{ index .Data \"a-b\" }}{{ end }}", "has no `.Data.a-b`").await;
     refuse("{{ with secret \"pki\" \"name\" }}{{ end }}", "takes arguments such as").await;
-    refuse("{{ env \"X\" }}{{ range 1000000000 }}{{ end }}", "too many steps").await;
+    refuse("{{ env \"FW_HOST\" }}{{ range 1000000000 }}{{ end }}", "too many steps").await;
     refuse("{{ $a := env \"FW_HOST\" }}{{ range 99 }}{{ $a = print $a $a }}{{ end }}", "too many steps").await;
     refuse("{{ range 999 }}{{ key (print .) }}{{ end }}", "more than 100 values").await;
-    refuse(&format!("{{{{ env \"X\" }}}}{{{{ {}", "(".repeat(100_000)), "nested deeper").await;
-    refuse("{{ env \"X\" }}{{ oops", "without `}}`").await;
+    refuse(&format!("{{{{ env \"FW_HOST\" }}}}{{{{ {}", "(".repeat(100_000)), "nested deeper").await;
+    refuse("{{ env \"FW_HOST\" }}{{ oops", "without `}}`").await;
     refuse("{{ with secret \"down\" }}{{ end }}", "Vault secret \"down\": sealed").await;
     refuse(&"{{ with secret \"kv/fw\" }}".repeat(50), "nested deeper").await;
 }
@@ -196,25 +199,31 @@ async fn task_templates_are_rendered_and_an_unset_environment_variable_is_an_err
     assert_eq!((filled.variables["a"].as_str(), filled.variables["b"].as_str()), ("\"fw.example\"", "\"plain\""));
     texts.run_env.insert("DB".to_owned(), "{{ env \"ABSENT\" }}".to_owned());
     let error = render_local(&texts, &env()).unwrap_err().to_string();
-    assert_eq!(error, "task \"edge\", `run_env.set.DB`: the agent's environment has no variable ABSENT");
+    assert!(
+        error.starts_with("task \"edge\", `run_env.set.DB`: the agent's environment has no variable ABSENT"),
+        "{error}"
+    );
     texts.run_env.insert("DB".to_owned(), "{{ with secret \"x\" }}{{ end }}".to_owned());
     assert!(render_local(&texts, &env()).unwrap_err().to_string().contains("is not available here"));
 }
 
 #[tokio::test]
-async fn a_missing_consul_key_is_empty_and_reported_for_providers_but_an_error_elsewhere() {
+async fn a_missing_value_is_an_error_unless_it_has_a_default() {
     let fetch = async |_| Ok(Value::Null);
-    let settings = with(&json!({"a": "x{{ key \"absent\" }}", "b": "{{ keyOrDefault \"other\" \"y\" }}"}));
-    let filled = render(&settings, &env(), false, fetch).await.unwrap();
+    let optional = with(&json!({"a": "{{ or (env \"ABSENT\") \"x\" }}", "b": "{{ keyOrDefault \"other\" \"y\" }}"}));
+    let filled = render(&optional, &env(), false, fetch).await.unwrap();
     let args = &filled.texts.providers[0].args;
     assert_eq!((&args["a"], &args["b"]), (&json!("x"), &json!("y")));
-    let missing: Vec<String> = filled.missing_keys.iter().map(|(place, key)| format!("{place}: {key}")).collect();
-    assert_eq!(missing, ["terraform_provider \"fw\", `a`: absent"]);
+    for (template, advice) in [("x{{ key \"absent\" }}", "`keyOrDefault`"), ("x{{ env \"ABSENT\" }}", "`envOrDefault`")]
+    {
+        let error = render(&with(&json!({"a": template})), &env(), false, fetch).await.unwrap_err().to_string();
+        assert!(error.starts_with("terraform_provider \"fw\", `a`: ") && error.contains(advice), "{error}");
+    }
 
     let variables = BTreeMap::from([("a".to_owned(), "{{ key \"absent\" }}".to_owned())]);
     let texts = RunTemplates { task: "edge".to_owned(), variables, ..RunTemplates::default() };
     let error = render(&texts, &env(), false, fetch).await.unwrap_err().to_string();
-    assert_eq!(error, "task \"edge\", `variables.a`: there is no key \"absent\" in Consul");
+    assert!(error.starts_with("task \"edge\", `variables.a`: there is no key \"absent\" in Consul"), "{error}");
 }
 
 async fn refuse(text: &str, why: &str) {

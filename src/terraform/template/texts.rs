@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::Settings;
 use super::super::hcl::quoted;
-use super::{RenderError, is_template, is_template_variable, variables};
+use super::{RenderError, is_template, is_template_variable};
 
 /// A string's location in the configuration, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,8 +17,6 @@ pub struct TextLocation {
     pub block: String,
     /// The key within the block.
     pub key: String,
-    /// Whether a missing environment variable or Consul key is an error. Otherwise it is empty, as in CTS.
-    pub is_strict: bool,
 }
 
 impl fmt::Display for TextLocation {
@@ -61,12 +59,7 @@ impl Templated for Settings {
     fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         for provider in &mut self.providers {
             let block = format!("terraform_provider {:?}", provider.id());
-            let location = |key: &str| TextLocation { block: block.clone(), key: key.to_owned(), is_strict: false };
-            let is_from_reload = provider.is_from_reload;
-            let visit = &mut |location: &TextLocation, text: &mut String| {
-                let is_strict = is_from_reload && !variables(text).is_empty();
-                visit(&TextLocation { is_strict, ..location.clone() }, text)
-            };
+            let location = |key: &str| TextLocation { block: block.clone(), key: key.to_owned() };
             for (name, value) in &mut provider.args {
                 visit_value(&location(name), value, visit)?;
             }
@@ -77,7 +70,7 @@ impl Templated for Settings {
         if let Some(backend) = &mut self.backend {
             let block = format!("backend {:?}", backend.kind);
             for (name, value) in &mut backend.body {
-                visit_value(&TextLocation { block: block.clone(), key: name.clone(), is_strict: true }, value, visit)?;
+                visit_value(&TextLocation { block: block.clone(), key: name.clone() }, value, visit)?;
             }
         }
         Ok(())
@@ -110,7 +103,7 @@ impl RunTemplates {
         let has_template = |args: &serde_json::Map<String, Value>| {
             let mut args = Value::Object(args.clone());
             let mut found = false;
-            let location = TextLocation { block: String::new(), key: String::new(), is_strict: false };
+            let location = TextLocation { block: String::new(), key: String::new() };
             let result = visit_value(&location, &mut args, &mut |_, text| {
                 found |= is_template(text);
                 Ok(())
@@ -138,7 +131,7 @@ impl Templated for RunTemplates {
     fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         self.settings.visit_strings(visit)?;
         let block = format!("task {:?}", self.task);
-        let location = |key: String| TextLocation { block: block.clone(), key, is_strict: true };
+        let location = |key: String| TextLocation { block: block.clone(), key };
         for (name, text) in self.variables.iter_mut().filter(|(_, text)| is_template_variable(text)) {
             visit_string(&location(format!("variables.{name}")), text, visit)?;
         }

@@ -116,17 +116,16 @@ fn a_rollback_survives_if_an_earlier_release_corrected_only_some_of_the_values()
 }
 
 #[test]
-fn only_the_deployment_of_a_new_undefined_alias_is_rejected() {
+fn a_task_with_an_undefined_alias_is_neither_deployed_nor_created() {
     let bench = Bench::start(MODULE, "terraform_provider \"terraform\" { alias = \"east\" }");
     let mistyped = "providers = [\"terraform.eats\"]";
     bench.sandbox.file("t.hcl", task("created", mistyped));
-    let rejected = bench.run("task deploy -auto-approve -task-file t.hcl");
-    assert!(!rejected.status.success() && stderr(&rejected).contains("terraform.eats"), "{rejected:?}");
+    for command in ["deploy", "create"] {
+        let rejected = bench.run(&format!("task {command} -auto-approve -task-file t.hcl"));
+        assert!(!rejected.status.success() && stderr(&rejected).contains("terraform.eats"), "{rejected:?}");
+    }
     assert_eq!(bench.device(), "");
 
-    assert!(stderr(&bench.ok("task create -auto-approve -task-file t.hcl")).contains("terraform.eats"));
-    assert!(stderr(&bench.deploy("kept", mistyped)).contains("terraform.eats"));
-    assert_eq!((bench.device().as_str(), bench.has_definition_warning()), ("kept", true));
     for (provider, warns) in [("terraform", true), ("terraform.east", false)] {
         let output = bench.deploy(provider, &format!("providers = [{provider:?}]"));
         assert_eq!(stderr(&output).contains("terraform_provider"), warns, "{output:?}");

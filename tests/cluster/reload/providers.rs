@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use serde_json::json;
 use test_support::{Site, eventually, stderr};
 
 use super::{hang_up, problems, reload, start, three_agents, wait_for_problems, wait_until_healthy, write};
@@ -118,7 +119,59 @@ fn a_mistyped_alias_waits_through_a_restart_and_a_failover_until_its_block_arriv
 }
 
 #[test]
-fn a_new_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
+fn a_restart_without_the_block_stops_the_task_until_an_agent_with_it_leads() {
+    let site = with_module(three_agents());
+    let task = task(&site, "lb", "fra").replace("terraform.fra", "terraform");
+    let complete = block("fra").replace("alias = \"fra\"", "") + &task;
+    let mut site = start(site, [&complete; 3]);
+    succeeds(&site, 0, &["task", "wait", "lb"]);
+    for number in [2, 1, 0] {
+        assert!(site[number].stop().success());
+    }
+    site = start(site, [&task; 3]);
+    wait_for_cause(&site, 0, "revision-unusable");
+    for command in [&["task", "inspect", "lb"][..], &["task", "terraform", "lb", "--", "refresh"]] {
+        assert!(stderr(&site.command(0, command)).contains("An empty block selects"), "{command:?}");
+    }
+    let mistyped = json!({"task": {"name": "new", "module": site.path().join("module"), "providers": ["terraform.frq"],
+        "variables": {"task": "\"new\""}, "condition": {"schedule": {"cron": "@daily"}}}});
+    let response = site[0].send("POST", "/v1/tasks", Some(&mistyped)).unwrap();
+    assert!(response.status == 400 && response.body.contains("terraform.frq"), "{}", response.body);
+
+    reload(&site, 1, &complete);
+    site.wait_leader(1, &[0, 1, 2]);
+    succeeds(&site, 1, &["task", "run", "-wait", "lb"]);
+    assert_eq!(applied(&site), ["lb fra".to_owned()].into());
+    site.end();
+}
+
+#[test]
+fn a_module_that_uses_a_provider_without_listing_its_block_fails_validation() {
+    let mut site = with_module(Site::new(1, "calm", "5400ms", Vec::new()));
+    // `init` only installs the provider, and the task fails before anything starts it.
+    let package = site.path().join(format!("mirror/example.test/acme/fw/1.0.0/linux_{}", go_architecture()));
+    fs::create_dir_all(&package).unwrap();
+    fs::write(package.join("terraform-provider-fw"), "").unwrap();
+    let mirror = format!(
+        "provider_installation {{\n filesystem_mirror {{ path = {} }}\n}}\n",
+        json!(site.path().join("mirror"))
+    );
+    fs::write(site.path().join("terraformrc"), mirror).unwrap();
+    let cli_config = site.path().join("terraformrc").display().to_string();
+    site[0].env.push(("TF_CLI_CONFIG_FILE".into(), cli_config));
+    let requirement = "terraform {\n required_providers {\n fw = { source = \"example.test/acme/fw\" }\n }\n}\n";
+    fs::write(site.path().join("module/fw.tf"), format!("{requirement}resource \"fw_rule\" \"it\" {{}}\n")).unwrap();
+    write(&site, 0, &(block("fra") + "terraform_provider \"fw\" { host = \"fra\" }\n" + &task(&site, "lb", "fra")));
+    site[0].start();
+    eventually("the task fails with the advice", || {
+        site[0].get("/v1/cluster/tasks").is_some_and(|it| it.body.contains(r#"add \"fw\" to the task's `providers`"#))
+    });
+    assert!(applied(&site).is_empty());
+    site.end();
+}
+
+#[test]
+fn a_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
     let mut site = with_module(Site::new(1, "calm", "5400ms", Vec::new()));
     site.start(0);
     site.wait_leader(0, &[0]);
@@ -133,6 +186,13 @@ fn a_new_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
             site[0].json(&format!("/v1/attention?task={task}")).to_string().contains(cause)
         });
     }
+    assert!(site[0].stop().success());
+    site[0].start();
+    site.wait_leader(0, &[0]);
+    succeeds(&site, 0, &["task", "run", "-wait", "lb"]);
+    eventually("the start has not made the variable empty", || {
+        site[0].json("/v1/attention?task=variable").to_string().contains("NO_SUCH_VARIABLE")
+    });
     assert_eq!(applied(&site), ["lb fra".to_owned()].into());
     site.end();
 }
@@ -173,6 +233,10 @@ fn a_reload_that_the_leader_rejects_adds_no_block() {
     eventually("the device has its task", || applied(&site) == ["lb fra".to_owned()].into());
     wait_for_problems(&site, 0, &[]);
     site.end();
+}
+
+fn go_architecture() -> &'static str {
+    if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }
 }
 
 fn with_module(site: Site) -> Site {

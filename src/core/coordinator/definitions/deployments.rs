@@ -4,8 +4,8 @@
 //! is still valid. The revision is then stored, and the next apply uses the plan that the operator saw. Only the
 //! revision survives a failover.
 
-pub(crate) mod aliases;
 mod batch;
+pub(crate) mod executor_blocks;
 mod report;
 
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) fn plan(
     }
     // A member that rejected another definition must judge this one itself.
     cx.state.tasks.executors().forget_rejections(task);
-    aliases::check(&submission, task, cx.state)?;
+    cx.state.registry.check_blocks(&submission.spec)?;
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;

@@ -6,7 +6,7 @@ use super::desired;
 use crate::coordinator::state::State;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
-use crate::registry::{Adoption, PendingReloadBehavior, Task};
+use crate::registry::{Adoption, MISSING_BLOCK_ADVICE, PendingReloadBehavior, Task};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 const RELOAD_COMMAND: &str = "quorate reload";
@@ -26,7 +26,7 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
     let waits_for_version = unsupported.take_if(|it| it.kind == ObstacleKind::FilesWait);
     let pending_change = pending_change_obstacle(name, &task, state)
         .or(waits_for_version)
-        .or_else(|| undefined_alias(name, &task, state));
+        .or_else(|| change_without_block(name, &task, state));
     for (kind, obstacle) in [
         (ObstacleKind::ClusterVersion, unsupported),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
@@ -56,14 +56,14 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
         && latest.number == task.record.current
     {
         format!("revision {} cannot run: {}", latest.number, rejection.reason)
+    } else if let Some(reason) = task.desired().and_then(|desired| missing_block_message(&desired.spec, state)) {
+        format!("the task does not run, because {reason}")
     } else if let Some(missing) = state.registry.missing_value(name) {
         let leader = &state.settings.local_id;
         format!(
             "the task's revision needs {missing}, which is missing from the configuration of the leader, {leader}. Add it, \
              and reload that agent"
         )
-    } else if let Some(alias) = state.registry.alias_blocking_revision(name) {
-        format!("the task does not run, because {}", undefined_alias_message(alias, state))
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {
@@ -92,21 +92,24 @@ fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obs
     })
 }
 
-/// Returns the obstacle for a pending change that adds a provider alias without a block.
-fn undefined_alias(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
+/// Returns the obstacle for a pending change that needs a missing provider block, unless the revision cannot run either.
+fn change_without_block(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
     let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
-    let reason = undefined_alias_message(state.registry.pending_aliases(spec).first()?, state);
-    let number = task.desired()?.number;
+    let reason = missing_block_message(spec, state)?;
+    let desired = task.desired()?;
+    state.registry.check_blocks(&desired.spec).ok()?;
+    let number = desired.number;
     let message = format!("runs use revision {number}, because the edit in the configuration files waits: {reason}");
     Some(ObstacleKind::FilesWait.cleared_by(RELOAD_COMMAND, message))
 }
 
-fn undefined_alias_message(alias: &str, state: &State) -> String {
-    format!(
-        "the leader, {}, has no `terraform_provider` {alias:?}, so a run would apply to the provider's default target. \
-         Correct `providers` or add the block, and reload the agents",
+fn missing_block_message(spec: &TaskSpec, state: &State) -> Option<String> {
+    let id = state.registry.missing_blocks(spec).pop_first()?;
+    Some(format!(
+        "the leader, {}, has no `terraform_provider` {id:?}, so a run would apply to the provider's default target. \
+         {MISSING_BLOCK_ADVICE}",
         state.settings.local_id
-    )
+    ))
 }
 
 /// Returns a setting that can keep a change from being applied, and in which two definitions differ.

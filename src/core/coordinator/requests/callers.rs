@@ -97,6 +97,7 @@ pub(crate) fn start_one_off(
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     cx.check_one_off_allowed(&spec)?;
+    cx.state.registry.check_blocks(&spec)?;
     start_one_off_in(spec.name.clone(), spec, submission, purpose, cx)
 }
 
@@ -132,21 +133,19 @@ pub(crate) fn handle_one_off_finished(
     cx: &mut Context<'_>,
 ) {
     let Some((caller, mut one_off)) = cx.state.term.callers.one_off_runs.remove(&run) else { return };
-    let alias_check = match (&one_off.purpose, &one_off.submission) {
-        (OneOffPurpose::Deploy(_), Some(submission)) => {
-            deployments::aliases::check(submission, &one_off.task, cx.state)
-        }
-        _ => Ok(()),
+    let block_check = match &one_off.submission {
+        Some(submission) => deployments::executor_blocks::check(&submission.spec, &one_off.task, cx.state),
+        None => Ok(()),
     };
     if matches!(outcome, Outcome::Interrupted(_))
-        && alias_check.is_ok()
+        && block_check.is_ok()
         && let Some(run) = one_off.retry_inspection(cx.state)
     {
         return respond_or_wait(caller, Ok(RequestProgress::AwaitingOneOff(run, one_off.into())), cx.state);
     }
     let (has_effects, plans_enabling) = (one_off.has_effects(), one_off.plans_enabling());
     let OneOffRun { task, purpose, submission, is_outdated, .. } = one_off;
-    let run_status = alias_check.map_err(ChangeError::from).and(ChangeError::check_outcome(outcome.clone()));
+    let run_status = block_check.map_err(ChangeError::from).and(ChangeError::check_outcome(outcome.clone()));
     let submission = submission.ok_or_else(|| ChangeError::Unknown(task.clone()));
     let result = match purpose {
         OneOffPurpose::Manual(manual) => {

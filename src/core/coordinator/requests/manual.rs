@@ -11,6 +11,7 @@ use crate::access::Caller;
 use crate::coordinator::state::pending_requests::{ManualRequest, OneOffPurpose, OneOffRun};
 use crate::coordinator::workspaces::{self, renames};
 use crate::coordinator::{ChangeError, OneOffResult};
+use crate::definition::spec::RunOn;
 use crate::rules::Rule;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, TaskError, TaskName};
@@ -40,6 +41,12 @@ pub(super) fn begin(
         return Err(ChangeError::Conflict(format!("the state of '{from}' cannot be moved yet: {}", hold.summary())));
     }
     cx.check_one_off_allowed(&spec)?;
+    if run.uses_providers() {
+        // The leader executes it, whatever `run_on` says.
+        let mut local_spec = spec.clone();
+        local_spec.run.run_on = RunOn::default();
+        cx.state.registry.check_blocks(&local_spec)?;
+    }
     let disabled_task = spec.enabled && matches!(run, ManualRun::Destroy { .. });
     let time = cx.state.time;
     let id = match cx.state.tasks.begin_manual(spec, run.clone(), caller.to_stored(), time.moment()) {

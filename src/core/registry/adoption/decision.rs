@@ -1,5 +1,7 @@
 //! The state machine's decisions: adopt, wait or ignore.
 
+use std::sync::Arc;
+
 use super::{AdoptionContext, Files, ReporterRole};
 use crate::registry::TaskRevision;
 use crate::registry::local_settings::portable_spec;
@@ -48,8 +50,8 @@ pub enum IgnoreReason {
     StaleReading,
     /// The definition needs a higher cluster version. The change stays pending until the version is raised.
     ClusterVersion,
-    /// The definition adds a provider alias without a block. The change stays pending until the block is loaded.
-    UndefinedAlias,
+    /// The definition needs a provider block that the leader is missing. The change stays pending until it is loaded.
+    MissingBlock,
 }
 
 impl AdoptionContext<'_> {
@@ -126,10 +128,14 @@ impl AdoptionContext<'_> {
                 return Decision::Ignore(IgnoreReason::StaleReading);
             }
         }
-        // A new task is created here too. Until it can run, it has no revision to keep.
-        if registry.has(name) && registry.alias_blocking_revision(name).is_none() && !self.pending_aliases().is_empty()
+        // A new task is created here too. While one of its aliases has never had a block, it has no revision to keep.
+        let has_had_blocks = |revision: &Arc<TaskRevision>| {
+            registry.missing_blocks(&revision.spec).is_subset(&revision.providers.blocks)
+        };
+        if task.desired().is_some_and(has_had_blocks)
+            && self.local_spec().is_some_and(|spec| !registry.missing_blocks(spec).is_empty())
         {
-            return Decision::Ignore(IgnoreReason::UndefinedAlias);
+            return Decision::Ignore(IgnoreReason::MissingBlock);
         }
         if !registry.rules.is_enabled(Rule::AdoptRevertedFiles)
             && task.revisions.iter().any(|revision| revision.files() == files)

@@ -1,4 +1,4 @@
-//! Provider blocks that a reload adds, and aliases that wait for theirs.
+//! The provider blocks that a task needs, and what waits for them.
 
 use quorate_proto::MemberId;
 
@@ -11,19 +11,13 @@ fn a_new_task_with_a_mistyped_alias_is_created_and_waits_for_the_block_or_a_corr
         reload(&mut cluster, "fw.fra", &[listing("fw.frq"), command("other", "1")]);
         assert_eq!(state(&cluster), "fw.frq waits");
         assert!(cluster.registry.has("other"));
-        assert_eq!(cluster.registry.tasks_awaiting_aliases(), [("m".into(), ["fw.frq".to_owned()].into())].into());
+        assert_eq!(cluster.registry.tasks_awaiting_blocks(), [("m".into(), ["fw.frq".to_owned()].into())].into());
 
         reload(&mut cluster, "fw.fra", &[listing("fw.frb")]);
         assert_eq!(state(&cluster), "fw.frb waits");
         reload(&mut cluster, blocks, &[listing(provider)]);
         assert_eq!(state(&cluster), format!("{provider} has its block"));
-        let rollback = cluster.registry.plan(&"m".into(), Source::Rollback(Some(2)), String::new(), &cluster.leader);
-        assert_eq!(rollback.unwrap().new_unknown_aliases().collect::<Vec<_>>(), ["fw.frb"]);
-
-        for number in 0..REVISIONS_MAX {
-            reload(&mut cluster, blocks, &[TaskSpec { description: number.to_string(), ..listing(provider) }]);
-        }
-        assert!(cluster.registry.entry("m").record.suspect_aliases.is_empty(), "no revision has them anymore");
+        assert_eq!(missing_for(&cluster, Source::Rollback(Some(2))), ["fw.frb"]);
     }
 }
 
@@ -61,8 +55,7 @@ fn a_deployment_or_an_upgrade_cannot_bring_the_awaited_alias() {
         let mut cluster = started("fw.fra", &before);
         reload(&mut cluster, "fw.fra", &[listing("fw.frq")]);
         for source in [Source::Files, Source::Upgrade] {
-            let submission = cluster.registry.plan(&"m".into(), source, String::new(), &cluster.leader).unwrap();
-            assert_eq!(submission.new_unknown_aliases().collect::<Vec<_>>(), ["fw.frq"]);
+            assert_eq!(missing_for(&cluster, source), ["fw.frq"]);
         }
         cluster.send(&listing("fw.fra")).unwrap();
         assert_eq!(state(&cluster), "fw.fra has its block");
@@ -70,34 +63,72 @@ fn a_deployment_or_an_upgrade_cannot_bring_the_awaited_alias() {
 }
 
 #[test]
-fn other_providers_without_a_block_run_as_in_cts() {
-    let edited = |provider| TaskSpec { description: "edited".to_owned(), ..listing(provider) };
-    for (blocks, before, after, why) in [
-        ("fw.fra", vec![listing("fw.old")], edited("fw.old"), "the task had the alias at startup"),
-        ("dns.fra fwd", vec![], listing("fw.old"), "the provider has no block"),
-        ("fw.fra", vec![], listing("fw"), "there is no alias"),
-    ] {
-        let mut cluster = started(blocks, &before);
-        reload(&mut cluster, blocks, std::slice::from_ref(&after));
-        assert!(cluster.registry.tasks() == [after] && state(&cluster).ends_with("has no block"), "{why}");
+fn an_alias_needs_its_block_however_it_arrives() {
+    for blocks in ["", "fw", "fw.fra"] {
+        assert_eq!(state(&started(blocks, &[listing("fw.old")])), "fw.old waits", "at the first start");
+        let mut cluster = started(blocks, &[]);
+        reload(&mut cluster, blocks, &[listing("fw.old")]);
+        assert_eq!(state(&cluster), "fw.old waits", "by a reload");
+        assert!(cluster.registry.missing_value("m").is_none(), "a mistyped alias does not affect readiness");
     }
+}
 
-    let mut cluster = started("", &[]);
-    reload(&mut cluster, "", &[listing("fw.old")]);
-    reload(&mut cluster, "fw.fra", &[edited("fw.old")]);
-    assert_eq!(cluster.registry.tasks(), [edited("fw.old")]);
-    assert_eq!(state(&cluster), "fw.old has no block", "the provider got its first block later");
+#[test]
+fn a_provider_that_never_had_a_block_runs_on_its_defaults() {
+    let mut cluster = started("fw.fra", &[listing("fw")]);
+    let edited = TaskSpec { description: "edited".to_owned(), ..listing("fw") };
+    reload(&mut cluster, "fw.fra", std::slice::from_ref(&edited));
+    assert_eq!((cluster.registry.tasks(), state(&cluster).as_str()), (vec![edited], "fw has no block"));
+}
 
+#[test]
+fn a_restart_without_the_block_changes_nothing_until_it_returns() {
+    for provider in ["fw", "fw.fra"] {
+        let files = [listing(provider)];
+        let mut cluster = started(provider, &files);
+        restart(&mut cluster, machine(""), &files);
+        assert_eq!(state(&cluster), format!("{provider} waits"));
+        assert!(cluster.registry.missing_value("m").is_some(), "an agent with the block should lead");
+        reload(&mut cluster, provider, &files);
+        assert_eq!(state(&cluster), format!("{provider} has its block"));
+        assert_eq!(cluster.registry.entry("m").revisions.len(), 1);
+    }
+}
+
+#[test]
+fn dropping_an_alias_needs_a_block_without_one() {
     let mut cluster = started("fw.fra", &[listing("fw.fra")]);
-    cluster.registry.local_config = LocalConfig::new(vec![listing("fw.old")], machine("fw.fra"));
-    cluster.registry = cluster.registry.with_tasks(cluster.registry.tasks.clone());
-    cluster.reconciler().record_local_config(&"m".into(), ReporterRole::Leader);
-    assert_eq!(state(&cluster), "fw.old has no block", "a restart brought the alias");
+    reload(&mut cluster, "fw.fra", &[listing("fw")]);
+    assert_eq!(state(&cluster), "fw.fra has its block");
+    assert_eq!(missing_for(&cluster, Source::Files), ["fw"]);
+    reload(&mut cluster, "fw fw.fra", &[listing("fw")]);
+    assert_eq!(state(&cluster), "fw has its block");
+}
 
-    let mut cluster = started("fw.fra", &[]);
-    cluster.send(&listing("fw.old")).unwrap();
-    reload(&mut cluster, "fw.fra", &[]);
-    assert_eq!(state(&cluster), "fw.old has no block", "the API created the task");
+#[test]
+fn a_block_that_arrives_after_a_deployment_is_needed_too() {
+    let files = [listing("fw")];
+    let mut cluster = started("", &files);
+    cluster.send(&TaskSpec { description: "deployed".to_owned(), ..listing("fw") }).unwrap();
+    reload(&mut cluster, "fw", &files);
+    restart(&mut cluster, machine(""), &files);
+    assert_eq!(
+        (cluster.registry.task("m").unwrap().description.as_str(), state(&cluster).as_str()),
+        ("deployed", "fw waits")
+    );
+}
+
+#[test]
+fn an_excluded_leader_runs_and_edits_a_task_without_dropping_its_block() {
+    let mut spec = listing("fw");
+    spec.run.run_on.ids = ["a2".to_owned()].into();
+    let mut cluster = started("fw", std::slice::from_ref(&spec));
+    let excluded = LocalSettings { executor: Some((MemberId::new("a1").unwrap(), BTreeMap::new())), ..machine("") };
+    let edited = [TaskSpec { description: "edited".to_owned(), ..spec }];
+    restart(&mut cluster, excluded, &edited);
+    assert!(cluster.registry.tasks() == edited && cluster.registry.missing_value("m").is_none());
+    cluster.take_over_with("a2", LocalConfig::new(edited.to_vec(), machine("")));
+    assert_eq!(state(&cluster), "fw waits");
 }
 
 #[test]
@@ -169,11 +200,24 @@ fn reload(cluster: &mut Cluster, blocks: &str, files: &[TaskSpec]) {
     cluster.reload(files);
 }
 
+/// Restarts the leader with other settings and files.
+fn restart(cluster: &mut Cluster, machine: LocalSettings, files: &[TaskSpec]) {
+    let own = TaskRegistry::new(LocalConfig::new(files.to_vec(), machine), Rules::default());
+    cluster.registry = StoredTasks::read(cluster.store(), &mut BTreeMap::new()).registry(&own);
+    cluster.reconciler().record_local_config(&"m".into(), ReporterRole::Leader);
+}
+
+/// Returns the blocks that keep the leader from deploying this source.
+fn missing_for(cluster: &Cluster, source: Source) -> Vec<String> {
+    let submission = cluster.registry.plan(&"m".into(), source, String::new(), &cluster.leader).unwrap();
+    Vec::from_iter(cluster.registry.missing_blocks(&submission.spec))
+}
+
 /// Describes the provider of the task's next run.
 fn state(cluster: &Cluster) -> String {
     let revision = cluster.registry.revision("m").unwrap();
     let Work::Terraform(work) = &revision.spec.work else { unreachable!() };
-    let state = match cluster.registry.alias_blocking_revision("m") {
+    let state = match cluster.registry.missing_blocks(&revision.spec).first() {
         Some(_) => "waits",
         None if revision.providers.blocks.is_empty() => "has no block",
         None => "has its block",
