@@ -559,6 +559,8 @@ routes! {
     POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,
         [body(STATE_BODY), label(STATE_LABEL), audit("state.dismiss", Details::None)] =>
         describe("dismissState", "Clear a task's holds and warnings, and dismiss its unsaved states")
+            .about("Returns 409 and changes nothing while the leader is still trying to push an unsaved state.")
+            .query("force", json!({"type": "boolean"}), "Give up that state, because the machine that has it never returns.")
             .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/move", MOVE_STATE => leader async state_move::move_to, ADMIN_TASK,

@@ -126,6 +126,9 @@ pub(super) struct RestoreArgs {
 pub(super) struct DismissArgs {
     #[command(flatten)]
     address: Address,
+    /// Give up a state that the leader is still trying to push. Only for a machine that never returns
+    #[arg(long)]
+    force: bool,
     /// Name of the task
     #[arg(value_name = "TASK NAME")]
     task: String,
@@ -220,7 +223,7 @@ fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let task = clean(&args.task);
-    client.call(DISMISS_STATE.with_path_param(&args.task)).map_err(|error| {
+    client.call(DISMISS_STATE.with_path_param(&args.task).flag("force", args.force)).map_err(|error| {
         Failure::new(format!("unable to dismiss the holds and unsaved states of '{task}'\n{error}"))
     })?;
     print_stdout(&format!(

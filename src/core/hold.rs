@@ -199,8 +199,7 @@ impl Hold {
     pub fn describe_push(&self) -> Option<String> {
         let description = self.text.strip_suffix(PUSH_ADVICE)?;
         Some(format!(
-            "{description}The leader keeps trying to push the file, and releases the task once the backend accepts it. Do not \
-             dismiss the hold"
+            "{description}The leader keeps trying to push the file, and releases the task once the backend accepts it"
         ))
     }
 
@@ -211,9 +210,8 @@ impl Hold {
         Some(format!(
             "{description}Bring {agent} back: it does not respond, and the leader keeps trying to fetch and push its file. \
              Only if {agent} never returns, find the resources that run {} created, and {ORPHAN_ADVICE}. Then give up the \
-             file with `{}`",
-            self.run?,
-            dismiss_command(task)
+             file with `quorate state dismiss -force {task}`",
+            self.run?
         ))
     }
 
@@ -253,7 +251,7 @@ impl Hold {
             "{description}The leader does not push it, because there is no task '{task}'. Fix the backend, and restore that \
              task until the leader has pushed the file. Or push it yourself on that agent, with the task's Terraform and the \
              backend's credentials, such as CONSUL_HTTP_TOKEN. Compare both states first, because that push undoes any later \
-             change. Do not only dismiss the hold: the resources that only the file has would be created twice"
+             change. Without a push, the resources that only the file has would be created twice"
         );
         Self { text, ..self.clone() }
     }

@@ -1,9 +1,9 @@
 //! Tracks where the one Terraform state of a task name is stored (docs/protocol.md, W1).
 //!
 //! A name's record says where its state is, or that it is empty, and outlives the task. A run uses that state or is
-//! held. Only a name without a record searches elsewhere. The record names a place, not its contents: at the recorded
-//! address, a run uses what it finds. A current version in the cluster's storage takes precedence over the place,
-//! because it is written first.
+//! held. Only a name without a record searches elsewhere. A state with resources must be the recorded version or a later
+//! one, at the recorded address as at any other. A current version in the cluster's storage takes precedence over the
+//! place, because it is written first.
 //!
 //! Each agent has its own backend configuration, so every run records its [`Location`] before planning. [`search`]
 //! decides what a run with another one does. [`usage`] tracks which processes may have locked the state, and which task
@@ -166,6 +166,9 @@ pub struct Workspace {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "is_unlocated")]
     is_location_unknown: bool,
+    /// Whether a task directory last applied this name to another cluster's storage. Other agents may have no such evidence.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_in_other_cluster: bool,
     /// Whether `task destroy` succeeded and no run has used the state since.
     #[serde(default, skip_serializing_if = "is_default")]
     is_destroyed: bool,
@@ -239,7 +242,7 @@ impl Workspace {
             .is_none_or(|recorded| state.version.as_ref().is_some_and(|it| it.is_same_or_newer(recorded)))
     }
 
-    /// Whether a run may proceed with what it found away from the recorded address. `found` is `None` without a state.
+    /// Whether a run may proceed with what it found. `found` is `None` without a state.
     pub fn accepts(&self, found: Option<&StateOutline>) -> bool {
         match found {
             Some(state) => !self.is_old_copy(state) && (self.is_destroyed || self.is_continued_by(state)),
@@ -283,6 +286,7 @@ impl Workspace {
         self.version = None;
         self.applied_version = None;
         self.is_location_unknown = false;
+        self.is_in_other_cluster = false;
     }
 
     /// Records that the task's resources were destroyed.
@@ -329,6 +333,11 @@ impl Workspace {
     pub fn has_resources_at(&self, access: &BackendAccess) -> bool {
         let has_resources = self.details().is_none_or(|details| details.has_resources);
         self.is_located_at(access) && self.version.is_some() && !self.is_destroyed && has_resources
+    }
+
+    /// Whether the recorded state had resources at `access`, and what a run `found` there is missing, older or unrelated.
+    pub fn is_lost_at(&self, access: &BackendAccess, found: Option<&StateOutline>) -> bool {
+        self.has_resources_at(access) && !self.accepts(found)
     }
 
     /// Records that a run is about to copy the state. Whether or not it succeeds, one of the two places keeps a copy.

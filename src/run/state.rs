@@ -356,6 +356,7 @@ fn change_error_response(error: ChangeError) -> StateResponse {
     match error {
         ChangeError::NotLeader => not_leader_response(),
         ChangeError::LeadershipLost => StateResponse::Unknown(error.to_string()),
+        ChangeError::Conflict(reason) => StateResponse::Conflict(reason),
         error => StateResponse::Broken(error.to_string()),
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::state::Token;
-use quorate_proto::Epoch;
+use quorate_proto::{ClusterId, Epoch};
 use serde_json::Map;
 
 use super::directory::{Directory, DirectoryError};
@@ -27,6 +27,9 @@ pub const ERRORED_STATE_FILE: &str = "errored.tfstate";
 
 /// The file in the task directory that holds the epoch and ID of the last run, if the cluster stores the state.
 const LAST_RUN_FILE: &str = ".last-run";
+
+/// The file in the task directory that holds the ID of the cluster that stored the state of the last apply.
+const LAST_CLUSTER_FILE: &str = ".last-cluster";
 
 /// The maximum size of an [`ERRORED_STATE_FILE`] file to collect. A larger file is left in place.
 pub(super) const ERRORED_STATE_MAX: u64 = 1 << 30;
@@ -99,6 +102,21 @@ pub fn last_run(dir: &Path) -> Option<Token> {
     let contents = String::from_utf8(Directory::open_existing(dir).ok()?.read(LAST_RUN_FILE, 1024).ok()?).ok()?;
     let (epoch, run) = contents.split_once(' ')?;
     Some(Token { epoch: Epoch(epoch.parse().ok()?), run: run.parse().ok()? })
+}
+
+/// Records the cluster that stores the state of this directory's resources, or that none does. Blocks on disk I/O.
+pub fn record_cluster(dir: &Path, cluster: Option<ClusterId>) -> Result<(), DirectoryError> {
+    let directory = Directory::open(dir)?;
+    match cluster {
+        Some(cluster) => directory.replace(LAST_CLUSTER_FILE, cluster.to_string().as_bytes()).map(drop),
+        None => directory.remove(LAST_CLUSTER_FILE).map(drop),
+    }
+}
+
+/// Whether [`record_cluster`] last recorded another cluster than this one. Blocks on disk I/O.
+pub fn has_other_cluster(dir: &Path, cluster: ClusterId) -> bool {
+    let recorded = Directory::open_existing(dir).and_then(|directory| directory.read(LAST_CLUSTER_FILE, 1024));
+    recorded.is_ok_and(|recorded| !recorded.is_empty() && recorded != cluster.to_string().as_bytes())
 }
 
 /// Renames `errored.tfstate` to `errored-<run>.tfstate` after a run, and stores `note` next to it until

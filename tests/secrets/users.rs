@@ -72,9 +72,10 @@ fn terraform_runs_as_the_task_user_who_gets_ownership_of_the_task_directory() {
         assert_eq!(dir.uid().to_string(), uid, "the directory is theirs");
         assert!(agent.stop().success());
         std::fs::remove_file(sandbox.path("sync-tasks/net/uid")).unwrap();
-        // When the user of a task changes, the operator removes the files of the previous user.
+        // Before the user of a task changes, the operator gives the files to the next one.
         if uid == "65534" {
-            std::fs::remove_dir_all(sandbox.path("sync-tasks/net")).unwrap();
+            let mut chown = std::process::Command::new("chown");
+            assert!(chown.args(["-R", "1:1"]).arg(sandbox.path("sync-tasks/net")).status().unwrap().success());
         }
     }
 }

@@ -5,6 +5,7 @@ use quorate_agent::handle::{ApiResponse, TasksSnapshot};
 use quorate_cluster::collections::Sort as _;
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::coordinator;
+use quorate_core::hold::HoldChange;
 use quorate_core::state::{StateCall, StateCaller, StateRequest, StateResponse, StateService};
 use quorate_core::task::TaskName;
 
@@ -16,6 +17,8 @@ use crate::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
 
 /// How many similar names a warning lists.
 const SIMILAR_MAX: usize = 5;
+/// How long a dismissal waits for the leader to find that the backend has an unsaved state.
+const PUSH_WAIT_SECONDS: usize = 8;
 
 /// Parses an operator's state request. Fails if a parameter is invalid.
 pub(crate) type RequestParser = fn(&Call<'_>) -> ApiResult<StateRequest>;
@@ -44,9 +47,8 @@ pub(crate) fn restore(call: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::Restore { version })
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
-pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<StateRequest> {
-    Ok(StateRequest::DismissUnsaved)
+pub(crate) fn dismiss(call: &Call<'_>) -> ApiResult<StateRequest> {
+    force(call).map(|_| StateRequest::DismissUnsaved)
 }
 
 /// Rejects an unsupported method or path under a task's state endpoint.
@@ -61,15 +63,42 @@ pub(crate) async fn handle_on_leader(context: &LeaderContext<'_>, call: &Call<'_
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
     let request = parse(call, parser)?;
-    if matches!(request.request, StateRequest::DismissUnsaved) {
-        check_exists(context, &**service, &request.task).await?;
-    }
     let warning = unknown_task_warning(&request, context.tasks, context.roles);
-    let response = respond(&service.forwardable(), call, request, context.roles).await?;
+    let response = if request.request == StateRequest::DismissUnsaved {
+        check_exists(context, &**service, &request.task).await?;
+        dismiss_on_leader(context, call, &service.forwardable(), request).await?
+    } else {
+        respond(&service.forwardable(), call, request, context.roles).await?
+    };
     if warning.is_none() {
         return Ok(response);
     }
     Ok(json(StatusCode::OK, &StatePushed { request_id: call.id(), warning }))
+}
+
+/// Dismisses a task's holds. The leader refuses while it pushes an unsaved state, so the caller waits briefly for that push.
+async fn dismiss_on_leader(
+    context: &LeaderContext<'_>,
+    call: &Call<'_>,
+    service: &dyn StateService,
+    request: StateCall,
+) -> ApiResult {
+    let mut response = service.handle(request.clone()).await;
+    for _ in 0..PUSH_WAIT_SECONDS {
+        if !matches!(response, StateResponse::Conflict(_)) {
+            break;
+        }
+        // Requests between agents have no field for `force`.
+        if force(call)? {
+            let dismissal =
+                coordinator::Request::ChangeHolds { task: request.task, changes: vec![HoldChange::Dismiss] };
+            context.handle.request::<Option<String>>(coordinator::Request::Forced(dismissal.into())).await?;
+            return to_api_response(call, StateResponse::Done);
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        response = service.handle(request.clone()).await;
+    }
+    to_api_response(call, response)
 }
 
 /// Rejects a name that has no task, no state and no hold. States and holds outlive their task.

@@ -23,7 +23,7 @@ use super::workspaces::{renames, state_pushes};
 use super::{ChangeError, ChangeResponse, Plan, Request, RunMode};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
-use crate::hold::{Hold, HoldChange};
+use crate::hold::{Hold, HoldChange, Reason};
 use crate::registry::Source;
 use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName};
@@ -97,7 +97,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             cx.state.check_decodable(&task)?;
             for change in &changes {
                 match change {
-                    HoldChange::Dismiss => dismiss(&task, cx),
+                    HoldChange::Dismiss => dismiss(&task, cx)?,
                     change => cx.state.change_holds(&task, change),
                 }
             }
@@ -134,16 +134,26 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
 }
 
 /// Dismisses a task's holds, warnings and pending Terraform actions. A held task keeps its actions, because no run
-/// could repeat them during the hold.
-fn dismiss(task: &TaskName, cx: &mut Context<'_>) {
+/// could repeat them during the hold. A task without its state runs with what the backend has.
+fn dismiss(task: &TaskName, cx: &mut Context<'_>) -> Result<(), ChangeError> {
     let state = &mut *cx.state;
-    let is_held = state.tasks.view().task_holds(task).iter().any(|hold| hold.blocks);
+    if !cx.force {
+        state_pushes::check_none_is_pending(task, state)?;
+    }
+    let holds = state.tasks.view().task_holds(task);
+    let is_held = holds.iter().any(|hold| hold.blocks);
+    let is_state_missing = holds.iter().any(|hold| hold.reason == Reason::StateNotFound);
     super::workspaces::dismiss_holds(task, state);
+    if is_state_missing {
+        cx.runs.mark_record_dismissed(task);
+        state.tasks.requests().repeat(task, state.time.moment());
+    }
     if !is_held && super::workspaces::take_actions(task, state).is_some() {
         tracing::warn!(task = task.as_str(), "pending Terraform actions dismissed");
         plans::delete_action_plan(task, state);
         state.tasks.requests().repeat(task, state.time.moment());
     }
+    Ok(())
 }
 
 /// Creates a task, or starts the one-off run that must succeed first.

@@ -61,6 +61,8 @@ pub(super) struct Attempt {
     pub(super) entry: JournalEntry,
     /// Whether `entry` has been, or may have been, written to the journal.
     pub(super) is_journaled: bool,
+    /// Whether an operator gave up the state in the workspace record that the attempt started with.
+    pub(super) is_record_dismissed: bool,
     /// The resources in the Terraform state, once the attempt has applied.
     pub(super) applied_resources: Option<Vec<ResourceId>>,
 }
@@ -121,6 +123,7 @@ impl Attempt {
             last_heartbeat: state.time.now.mono,
             entry,
             is_journaled: false,
+            is_record_dismissed: false,
             applied_resources: None,
         }
     }
@@ -161,6 +164,7 @@ impl Attempt {
             // The attempt may have failed before it was journaled.
             state.events.record_start(&self.task, self.entry.run, &state.tasks);
         }
+        super::workspaces::record_attempt(&self.task, self.kind, &outcome, state);
         self.record_outcome(&outcome, end.exit_code, state);
         if state.tasks.view().pending_trigger(&self.task) == Some(Trigger::Reload) {
             state.clear_cancellation(&self.task);
@@ -391,7 +395,8 @@ impl Runs {
                 let Some(workspace) = records::WORKSPACE.decode(&workspace) else {
                     return state.emit(Output::Reply(id, Reply::Rejected("the workspace cannot be read".to_owned())));
                 };
-                let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
+                let attempt = self.get(run).filter(|attempt| !attempt.is_record_dismissed);
+                let kind = attempt.map_or(RunKind::Inspect, |attempt| attempt.kind);
                 if let Err(owner) = super::workspaces::store_from_run(&task, kind, workspace, state) {
                     return state.recorder.defer(DeferredAction::Reply(id, Reply::UrlOwnedBy(owner.to_string())));
                 }
@@ -447,6 +452,13 @@ impl Runs {
             if attempt.is_journaled && attempt.is_in_current_term(state) {
                 state.record_run(task, &attempt.entry);
             }
+        }
+    }
+
+    /// Keeps a task's attempts from storing the location of a state that an operator has just given up.
+    pub(super) fn mark_record_dismissed(&mut self, task: &TaskName) {
+        for attempt in self.attempts.values_mut().filter(|attempt| attempt.task == *task) {
+            attempt.is_record_dismissed = true;
         }
     }
 

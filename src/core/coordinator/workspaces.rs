@@ -23,7 +23,7 @@ use crate::records::{self, WORKSPACE};
 use crate::rules::Rule;
 use crate::state::holds::Replacement;
 use crate::task::report::RunResult;
-use crate::task::{ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger};
+use crate::task::{ObstacleKind, Outcome, RunId, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::actions::PendingActions;
 use crate::workspace::usage::{Claim, LockAdvice};
 use crate::workspace::{SearchWarnings, Workspace, adoption_advice};
@@ -99,6 +99,16 @@ pub(super) fn store_from_run(
         state.change_holds(task, &HoldChange::Release(Reason::StateNotFound));
     }
     Ok(())
+}
+
+/// Clears the warning about a missing state once an attempt has planned with that state.
+pub(super) fn record_attempt(task: &TaskName, kind: RunKind, outcome: &Outcome, state: &mut State) {
+    let has_planned = (kind.applies() || matches!(kind, RunKind::DriftCheck | RunKind::Inspect))
+        && matches!(outcome, Outcome::Success | Outcome::Planned(_) | Outcome::Drifted(_));
+    let is_warning = |hold: &Hold| hold.reason == Reason::StateNotFound && !hold.blocks;
+    if has_planned && state.tasks.view().task_holds(task).iter().any(is_warning) {
+        state.change_holds(task, &HoldChange::Release(Reason::StateNotFound));
+    }
 }
 
 /// Returns the task that has claimed this Terraform state URL. A removed task's claim is ignored, because its resources

@@ -6,10 +6,12 @@
 //! 1. Never use a state that contains another task's resources.
 //! 2. Use the current version in the cluster, if there is one.
 //! 3. If the name has a record, use the recorded state, or stop.
-//! 4. Use the backend of the last `init` in the task directory.
-//! 5. Import a state that CTS or the first release left in Consul.
+//! 4. Stop if the name was last applied to another cluster's storage.
+//! 5. Use the backend of the last `init` in the task directory.
+//! 6. Import a state that CTS or the first release left in Consul.
 //!
-//! `recorded` implements rule 3, and `unrecorded` the last two.
+//! `recorded` implements rule 3, and `unrecorded` the last three. A run that uses the recorded address checks its contents
+//! after `init` ([`Workspace::is_lost_at`]).
 
 mod recorded;
 mod unrecorded;
@@ -65,6 +67,8 @@ pub struct SearchInputs<'a> {
     pub cluster: ClusterStorage,
     /// The last `init` in the task directory.
     pub last_init: Option<LastInit>,
+    /// Whether the task directory's last apply stored its state in another cluster.
+    pub was_applied_in_other_cluster: bool,
     /// The recorded location with this agent's address, or `None` if the agent cannot reach that kind of backend.
     pub recorded: Option<BackendAccess>,
     /// Which of [`SearchLocation::Consul`], [`SearchLocation::LegacyConsulPath`] and [`SearchLocation::ConsulKey`] apply.
@@ -180,6 +184,8 @@ pub enum SearchFailure {
     RecordedStateUnreadable(SearchLocation),
     /// The task directory last used a cluster that is not visible to this agent.
     InOtherCluster,
+    /// The cluster was rebuilt without this state.
+    LeftInOtherCluster,
     /// The state was migrated from the cluster to a location unknown to this agent.
     MigratedToUnknownLocation,
 }

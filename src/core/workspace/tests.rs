@@ -267,6 +267,7 @@ impl World {
                 .collect(),
             is_initialized: directory == Some(configured) && self.one_in(2),
             is_clustered: self.is_clustered,
+            was_applied_in_other_cluster: false,
             creates_plan: true,
         };
         let place_of = |location| match location {

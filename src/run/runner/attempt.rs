@@ -325,7 +325,7 @@ async fn execute(
         // A module run's future is large, and thousands of commands may run concurrently.
         PreparedWork::Module(module, workspace) => {
             let mut result = Box::pin(module.execute(&workspace)).await;
-            Box::pin(module_warnings::report(&mut result, module.work, &workspace)).await;
+            Box::pin(module_warnings::report(&mut result, &workspace)).await;
             result
         }
     }

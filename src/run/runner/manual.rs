@@ -5,9 +5,10 @@ use quorate_core::revision::Digest;
 use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, TerraformCommand, TerraformCommandOutput};
 use quorate_core::task::{Outcome, RunKind};
 use quorate_guardian::Exit;
+use quorate_terraform::run::needs_init;
 use quorate_terraform::{Action, StepKind};
 
-use super::attempt_error::AttemptError;
+use super::attempt_error::{AttemptError, blocking};
 use super::review::read_plan;
 use super::state::migration::Migration;
 use super::state::rename::StateMove;
@@ -43,9 +44,20 @@ impl ManualRunner<'_> {
         result
     }
 
-    /// Initializes the directory if needed.
+    /// Initializes the directory if needed. A run that only shows the state may do so although it is not the recorded one.
     async fn prepare(&self, migration: Migration) -> Result<(), AttemptError> {
-        Box::pin(self.steps.run(migration, RunKind::Prepare, None)).await.map(drop)
+        Box::pin(self.steps.run(migration, RunKind::Prepare, None)).await?;
+        let start = self.steps.workspace.run.start;
+        if !start.manual.as_ref().is_some_and(|run| run.writes_state() || run.uses_providers()) {
+            return Ok(());
+        }
+        match Box::pin(self.steps.migrator.check_recorded_state(migration)).await? {
+            None => Ok(()),
+            Some(result) if !migration.init_needed && needs_init(&result.redacted_output(), false) => {
+                Box::pin(self.prepare(Migration { init_needed: true, ..migration })).await
+            }
+            Some(result) => Err(AttemptError::Failed(result.with_tail(StepKind::StatePull.as_str()))),
+        }
     }
 
     async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), AttemptError> {
@@ -54,9 +66,7 @@ impl ManualRunner<'_> {
         let (args, redacted_command) = (command.args().collect::<Vec<_>>(), command.redacted_command_line());
         let mut result = workspace.command(&args, &redacted_command, None).await?;
         let init_just_ran = self.migration.init_needed || !workspace.is_initialized;
-        if result.0.exit != Exit::Code(0)
-            && quorate_terraform::run::needs_init(&result.0.redacted_output(), init_just_ran)
-        {
+        if result.0.exit != Exit::Code(0) && needs_init(&result.0.redacted_output(), init_just_ran) {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
             result = workspace.command(&args, &redacted_command, None).await?;
         }
@@ -142,6 +152,8 @@ impl ManualRunner<'_> {
         review.delete_stored_plan().await;
         steps.apply_plan();
         self.advance(&mut steps).await?;
+        let dir = workspace.run.dir().to_owned();
+        blocking(move || quorate_terraform::backend_http::record_cluster(&dir, None)).await?;
         workspace.call_handlers().await?;
         Ok((Outcome::Success, result))
     }

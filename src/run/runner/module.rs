@@ -23,7 +23,6 @@ use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state::access::StateAccess;
 use super::state::location::StateLocation;
-use super::state::lost;
 use super::state::migration::StateMigration;
 use super::state::push::StatePush;
 use super::state::record::StateRecord;
@@ -88,6 +87,10 @@ impl<'a> ModuleRun<'a> {
             env,
             handlers,
             is_initialized,
+            // `-once` and `alive` mode have no revisions, and only the latter has tasks that must keep running.
+            is_candidate: run.revision.as_ref().map_or(!self.state.is_clustered, |revision| revision.id().is_none()),
+            provider_check: tokio::sync::OnceCell::new(),
+            is_state_checked: false.into(),
             was_apply_killed: false.into(),
             effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
@@ -190,9 +193,6 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(ManualRunner { steps, migration }.run(manual_run)).await?;
             Box::pin(StateLocation(steps.migrator).record_version()).await;
             return Ok((outcome, Some(OneOffResult::Manual(result))));
-        }
-        if migration.origin.is_none() {
-            Box::pin(lost::check_local_state(steps.migrator)).await;
         }
         let actions = ActionTracker(steps.workspace);
         if start.kind.applies() {

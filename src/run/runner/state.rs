@@ -7,6 +7,7 @@ pub(super) mod location;
 pub(super) mod lock;
 pub(super) mod lost;
 pub(super) mod migration;
+mod presence;
 pub(super) mod push;
 pub(super) mod record;
 pub(super) mod rename;

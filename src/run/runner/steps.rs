@@ -161,6 +161,12 @@ impl Steps<'_> {
                     Box::pin(ActionTracker(workspace).check_repetition(planned, self.review.guard)).await?;
                     pending_approval = self.review_plan(steps, std::mem::take(&mut json), plan_source).await?;
                 }
+                Action::Exec(step)
+                    if !step.kind.is_setup()
+                        && let Some(result) = Box::pin(self.migrator.check_recorded_state(migration)).await? =>
+                {
+                    steps.handle_exit(exit_of(&result), &result.stdout, &result.stderr);
+                }
                 // The planned actions must be stored before anything changes.
                 Action::Exec(step) if step.kind == StepKind::Apply && ActionTracker(workspace).is_needed().await => {
                     steps.review_first();
@@ -178,6 +184,7 @@ impl Steps<'_> {
                     }
                     if step.kind.applies() {
                         Box::pin(StateLocation(self.migrator).record_before_apply()).await;
+                        self.migrator.record_cluster().await?;
                     }
                     if step.kind == StepKind::ApplyPlan && planned_actions.is_none() {
                         planned_actions = Some(Box::pin(self.approved_actions(plan_source)).await?);

@@ -17,9 +17,11 @@ use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::{LinkedCodeSnapshot, LockFile, ProviderStore, Providers, TerraformCli};
 use quorate_terraform::{SelectedBackend, StepKind, durable, initialized, last_backend};
+use tokio::sync::OnceCell;
 use tracing::{debug, warn};
 
 use super::attempt_error::{AttemptError, blocking};
+use super::module_warnings;
 use super::processes::{OutputKind, ProcessResult, end_span, propagate_trace};
 use super::progress::{OutputListener, ProgressTable};
 use super::run_context::RunContext;
@@ -49,6 +51,12 @@ pub(super) struct WorkingDir<'a> {
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<quorate_terraform::handler::Handler>,
     pub(super) is_initialized: bool,
+    /// Whether the run validates its module, because no earlier one has.
+    pub(super) is_candidate: bool,
+    /// What [`module_warnings::check_candidate`] found.
+    pub(super) provider_check: OnceCell<Result<(), AttemptError>>,
+    /// Whether the run has found the recorded state in its backend.
+    pub(super) is_state_checked: AtomicBool,
     /// Whether the latest apply process was killed.
     pub(super) was_apply_killed: AtomicBool,
     /// What the latest apply process reported.
@@ -89,7 +97,10 @@ impl WorkingDir<'_> {
         output: &mut Vec<u8>,
     ) -> Result<ProcessResult, AttemptError> {
         let kind = step.kind;
-        if !kind.is_setup() {
+        if kind == StepKind::Validate {
+            // Terraform would only report the arguments that the block has.
+            module_warnings::check_candidate(self).await?;
+        } else if !kind.is_setup() {
             self.verify_or_store_revision().await?;
         }
         let has_check = kind == StepKind::Apply && self.write_module_check().await?;
@@ -331,6 +342,7 @@ impl WorkingDir<'_> {
 
     /// Verifies the directory against the stored revision, or stores a new revision with what `init` installed.
     pub(super) async fn verify_or_store_revision(&self) -> Result<(), AttemptError> {
+        module_warnings::check_candidate(self).await?;
         let Some(revision) = &self.run.revision else { return Ok(()) };
         for line in self.run.wait_for(revision.verify_or_store(self.program.clone())).await?? {
             self.run.log_message(&line);

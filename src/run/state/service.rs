@@ -70,6 +70,11 @@ impl ClusterState {
         Self { inner: SingleMessageService { handler, views, control } }
     }
 
+    /// Returns the ID of the cluster that stores the states.
+    pub(crate) fn cluster_id(&self) -> Option<quorate_proto::ClusterId> {
+        self.inner.views.borrow().cluster
+    }
+
     /// See [`StateHandler::check_readable`].
     pub(crate) async fn check_readable(&self, task: &str) -> Result<(), String> {
         self.inner.handler.check_readable(task).await

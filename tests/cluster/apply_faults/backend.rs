@@ -189,6 +189,30 @@ fn the_hold_says_that_its_file_is_gone() {
     net.0.end();
 }
 
+#[test]
+fn only_force_gives_up_a_state_that_the_leader_still_pushes() {
+    let (net, _) = denied_apply(3);
+    net.open_gate();
+    wait_held(&net, 1, "errored.tfstate on a1");
+    assert_eq!(net.0[1].send("POST", "/v1/cluster/state/net/dismiss", None).unwrap().status, 409);
+    wait_held(&net, 1, "errored.tfstate on a1");
+    net.run(1, "task disable net");
+    net.run(1, "state dismiss -force net");
+    net.wait_task(1, "the hold is gone", |task| task["holds"].is_null());
+    net.0.end();
+}
+
+#[test]
+fn a_dismissal_succeeds_right_after_an_operator_has_pushed_the_file() {
+    let (net, backend) = denied_apply(1);
+    net.open_gate();
+    net.0[0].wait_log("failed to push an unsaved state");
+    let file = std::fs::read(net.0[0].data().with_file_name("tasks").join("net/errored.tfstate")).unwrap();
+    *backend.lock().unwrap() = Backend { state: serde_json::from_slice(&file).ok(), ..Backend::default() };
+    net.run(0, "state dismiss net");
+    net.assert_nothing_lost(0);
+}
+
 /// The apply after the file `second` appears takes long enough to save an intermediate state. Once the gate opens, it
 /// destroys one resource and creates another.
 const LONG_MODULE: &str = r#"
@@ -306,7 +330,11 @@ fn the_next_step_names_the_agent_of_the_file_until_it_returns() {
     let next = net.wait_task(1, "the next leader names the agent", is_advised)["next"].take();
     assert_eq!((&next["actor"], &next["command"]), (&json!("agent"), &Value::Null));
     let status = net.run(1, "status").split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(status.contains("Only if a1 never returns") && status.contains("`quorate state dismiss net`"), "{status}");
+    assert!(
+        status.contains("Only if a1 never returns") && status.contains("`quorate state dismiss -force net`"),
+        "{status}"
+    );
+    assert!(stderr(&net.0.command(1, &["state", "dismiss", "net"])).contains("nothing was dismissed"));
     net.0.start(0);
     net.assert_nothing_lost(1);
 }

@@ -79,6 +79,7 @@ impl World {
             legacy_locations: Vec::new(),
             is_initialized: difference == BackendDifference::None,
             is_clustered: true,
+            was_applied_in_other_cluster: false,
             creates_plan: true,
         };
         let mut read = BTreeMap::new();

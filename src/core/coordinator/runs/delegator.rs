@@ -295,6 +295,7 @@ impl Delegator {
             last_heartbeat: now.mono,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..previous.run.clone() },
             is_journaled: true,
+            is_record_dismissed: false,
             applied_resources: None,
         };
         runs.begin(run, attempt);

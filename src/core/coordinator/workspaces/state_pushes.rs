@@ -12,9 +12,9 @@ use tracing::{info, warn};
 use crate::coordinator::requests::context::Context;
 use crate::coordinator::state::State;
 use crate::coordinator::state::leader_state::ActivePush;
-use crate::coordinator::{OneOffResult, TaskEventKind, workspaces};
+use crate::coordinator::{ChangeError, OneOffResult, TaskEventKind, workspaces};
 use crate::extensible::Unencoded;
-use crate::hold::{Hold, HoldChange};
+use crate::hold::{Hold, HoldChange, PushStatus};
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, RunId, TaskName};
 use crate::workspace::unsaved::PushResult;
@@ -73,6 +73,23 @@ pub(crate) fn poll_timeout(state: &State) -> Option<Duration> {
 /// Whether a push of this task has been started, and has not finished.
 pub(crate) fn is_active(task: &TaskName, state: &State) -> bool {
     state.term.pushes.get(task).is_some_and(|it| it.active.is_some())
+}
+
+/// Fails while the leader still tries to push one of a task's unsaved states. The next attempt is then due at
+/// once, because the caller may just have pushed the file.
+pub(crate) fn check_none_is_pending(task: &TaskName, state: &mut State) -> Result<(), ChangeError> {
+    let is_pending = |hold: &Hold| matches!(hold.push_status(), Some(PushStatus::Retrying | PushStatus::Locked));
+    if !workspaces::stores_state_locations(state) || !state.unsaved_holds(task).iter().any(is_pending) {
+        return Ok(());
+    }
+    if let Some(schedule) = state.term.pushes.get_mut(task) {
+        schedule.due_at = state.time.now.mono;
+    }
+    Err(ChangeError::Conflict(format!(
+        "nothing was dismissed, because the leader is still trying to push an unsaved state of task '{task}'. It releases \
+         the task once the backend has that state, whoever pushed it: see `quorate task show {task}`. Only if the machine \
+         with the file never returns, give up the file with -force (in the API: force=true)"
+    )))
 }
 
 /// Whether this run pushes an unsaved state.

@@ -69,7 +69,10 @@ impl<'a> Search<'a> {
     /// Takes the state from the backend of the last `init`, which has the recorded address and its credentials.
     fn copy_from_directory(&mut self) -> SearchResult {
         let source = SearchLocation::Directory;
-        match self.read_source(source) {
+        let is_intact = |state: &&StateOutline| {
+            self.previous_backend().is_none_or(|init| !self.record.is_lost_at(&init.access, Some(state)))
+        };
+        match self.read_source(source).map(|state| state.filter(is_intact)) {
             // `state push` reports a conflict with the run's backend.
             Ok(Some(state)) if state.has_resources => Ok(SearchDecision::Copy(source)),
             Ok(_) if self.record.is_located_at(&self.inputs.run_backend) => Ok(self.use_run_backend()),
@@ -102,7 +105,10 @@ impl<'a> Search<'a> {
             };
         };
         let state = self.read_source(SearchLocation::Recorded)?;
-        let state = state.filter(|state| self.record.is_located_at(access) || self.record.is_continued_by(state));
+        let state = state.filter(|state| {
+            self.record.is_continued_by(state)
+                || self.record.is_located_at(access) && !self.record.is_lost_at(access, Some(state))
+        });
         self.reconcile(SearchLocation::Recorded, state)
     }
 

@@ -76,6 +76,50 @@ fn a_different_backend_address_must_return_the_latest_written_state_version() {
 }
 
 #[test]
+fn the_recorded_address_must_have_the_recorded_version_or_a_later_one() {
+    let own = consul("a", "p");
+    let outline = |file: serde_json::Value| StateFile::read(file.to_string().as_bytes()).outline();
+    let is_lost = |record: &Workspace, lineage: &str, serial: u64| {
+        record.is_lost_at(&own, Some(&outline(json!({"lineage": lineage, "serial": serial, "resources": []}))))
+    };
+    let mut record = used(&own);
+    assert!(record.is_lost_at(&own, None) && is_lost(&record, "one", 4) && is_lost(&record, "two", 6));
+    assert!(!is_lost(&record, "one", 5) && !is_lost(&record, "one", 6), "an operator may empty a state");
+    let mut dismissed = record.clone();
+    dismissed.record_dismissed();
+    record.record_destroyed();
+    assert!(!record.is_lost_at(&own, None) && !dismissed.is_lost_at(&own, None));
+}
+
+#[test]
+fn an_older_or_unrelated_state_at_the_recorded_address_is_not_copied() {
+    let [old, new] = ["old", "new"].map(|path| consul("a", path));
+    let record = used(&old);
+    for (last_init, source) in [(Some(&old), SearchLocation::Directory), (None, SearchLocation::Recorded)] {
+        let moving = SearchInputs { recorded: Some(old.clone()), ..places(&record, &new, last_init) };
+        for found in [state("one", 4), state("two", 9)] {
+            let contents = [(SearchLocation::RunBackend, LocationContents::Empty), (source, found)];
+            assert_eq!(next(&moving, &contents), Hold(SearchHoldReason::NotInEitherBackend));
+        }
+    }
+}
+
+#[test]
+fn a_state_in_another_cluster_stops_every_agent_until_it_is_pushed_or_given_up() {
+    let mut record = Workspace::default();
+    let with_evidence = SearchInputs { was_applied_in_other_cluster: true, ..with_consul_block(&record) };
+    assert_eq!(next(&with_evidence, &[]), Fail(SearchFailure::LeftInOtherCluster), "the state of CTS is older");
+    record.is_in_other_cluster = true;
+    let new_machine = places(&record, &BackendAccess::CLUSTER, None);
+    assert_eq!(next(&new_machine, &[]), Fail(SearchFailure::LeftInOtherCluster));
+    assert_eq!(next(&SearchInputs { cluster: ClusterStorage::Current, ..new_machine }, &[]), Use);
+    record.record_dismissed();
+    let dismissed =
+        SearchInputs { was_applied_in_other_cluster: true, ..places(&record, &BackendAccess::CLUSTER, None) };
+    assert_eq!(next(&dismissed, &[]), Use);
+}
+
+#[test]
 fn resources_from_before_the_upgrade_need_a_state() {
     let own = consul("a", "p");
     let mut record = Workspace::with_unknown_location();
@@ -238,6 +282,7 @@ fn places<'a>(record: &'a Workspace, own: &BackendAccess, last: Option<&BackendA
         legacy_locations: Vec::new(),
         is_initialized: false,
         is_clustered: true,
+        was_applied_in_other_cluster: false,
         creates_plan: true,
     }
 }

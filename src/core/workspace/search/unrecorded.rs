@@ -11,6 +11,10 @@ use crate::workspace::{Location, SearchWarnings};
 impl<'a> Search<'a> {
     /// Finds a state for the name. If there is none, records whether that is certain.
     pub(super) fn search_without_record(&mut self) -> SearchResult {
+        let is_foreign = self.inputs.was_applied_in_other_cluster && self.record.location.is_none();
+        if self.inputs.run_backend.is_cluster() && (is_foreign || self.record.is_in_other_cluster) {
+            return Ok(SearchDecision::Fail(SearchFailure::LeftInOtherCluster));
+        }
         let decision = if self.record.is_location_unknown && self.inputs.last_init.is_none() {
             self.find_required_state()?
         } else {

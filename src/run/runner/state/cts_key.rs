@@ -56,9 +56,9 @@ impl StateMigration<'_> {
         Ok(contents)
     }
 
-    /// Reads the state that an apply has just written to the agent's own Consul. Returns `None` on any doubt, and for a
-    /// state that is encrypted or split into several keys.
-    pub(super) async fn read_applied_key(&self) -> Result<Option<Vec<u8>>, AttemptError> {
+    /// Reads the recorded state or a later version from the agent's own Consul. Returns `None` on any doubt, and for a state
+    /// that is encrypted or split into several keys.
+    pub(super) async fn read_current_key(&self) -> Result<Option<Vec<u8>>, AttemptError> {
         let Self { run, workspace, access } = *self;
         let (Some(consul), Some(settings)) = (access.secrets.consul(), access.current_consul()) else {
             return Ok(None);

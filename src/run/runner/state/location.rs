@@ -119,7 +119,7 @@ impl StateLocation<'_> {
 
     /// Like [`Self::read_version`] after a successful apply, which needs no Terraform for a state in the agent's Consul.
     async fn read_applied_version(&self) -> Result<Option<Vec<u8>>, AttemptError> {
-        let Some(content) = self.0.read_applied_key().await? else { return self.read_version().await };
+        let Some(content) = self.0.read_current_key().await? else { return self.read_version().await };
         self.record_contents(&content);
         Ok(Some(content))
     }

@@ -1,19 +1,14 @@
-//! Tracks what a run may have lost: the changes of an apply that saved no state, or a whole local state.
+//! Tracks what a run may have lost: the changes of an apply that saved no state.
 
-use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 
-use quorate_core::hold::{Hold, Reason};
 use quorate_core::resource_changes::{ResourceChange, ResourcesToCheck};
 use quorate_core::workspace::usage::OpenApply;
 use quorate_guardian::Exit;
 use quorate_terraform::apply_effects::{ApplyEffects, ApplyEnd};
-use quorate_terraform::durable;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::migration::StateMigration;
-use super::unsaved::StateGuard;
 use crate::runner::attempt_error::AttemptError;
 use crate::runner::processes::ProcessResult;
 use crate::runner::working_dir::WorkingDir;
@@ -57,30 +52,4 @@ pub(in crate::runner) fn record_end(
     workspace.was_apply_killed.store(was_killed, Ordering::Relaxed);
     workspace.run.may_have_lost_changes.store(effects.may_have_lost_changes(end), Ordering::Relaxed);
     *workspace.effects() = effects;
-}
-
-/// Warns if the task had resources in a local state that is gone. The run continues, as it does under CTS.
-pub(in crate::runner) async fn check_local_state(migrator: StateMigration<'_>) {
-    let StateMigration { run, workspace, access } = migrator;
-    let Some(path) = durable::local_state_path(run.dir(), &workspace.state.backend, &run.start.task) else { return };
-    if !workspace.record.current().has_resources_at(&migrator.backend_access()) {
-        return;
-    }
-    let metadata = tokio::fs::metadata(&path).await;
-    if !metadata.map_or_else(|error| error.kind() == ErrorKind::NotFound, |metadata| metadata.len() == 0) {
-        return;
-    }
-    let text = format!(
-        "the local state {} on {} had resources and is gone, so an apply creates them again. Look for duplicates, and \
-         delete those that no state has. Keep `working_dir`, or configure a backend",
-        path.display(),
-        run.me
-    );
-    run.log_message(&text);
-    workspace.state_warning.get_or_init(|| format!("Warning: {text}"));
-    if run.start.kind.applies() {
-        // Without a run, it is no lost apply that a policy would hold or an agent withdraw.
-        let warning = Hold { blocks: false, ..Hold::new(&run.start.task, Reason::LostApply, text) };
-        StateGuard { run, workspace, service: &access.service }.place(&run.start.task, warning, async {}).await;
-    }
 }

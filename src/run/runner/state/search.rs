@@ -67,7 +67,7 @@ impl<'a> StateSearch<'a> {
     pub(in crate::runner) async fn run(mut self) -> Result<Migration, AttemptError> {
         let record = &self.migrator.workspace.record;
         let current_record = record.current();
-        let inputs = self.search_inputs(&current_record);
+        let inputs = self.search_inputs(&current_record).await?;
         let mut read_results = BTreeMap::new();
         let (decision, updated_record) = loop {
             match search::decide(&inputs, &read_results) {
@@ -133,21 +133,24 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Describes the locations in which the task's Terraform state may be.
-    fn search_inputs<'r>(&self, record: &'r Workspace) -> SearchInputs<'r>
+    async fn search_inputs<'r>(&self, record: &'r Workspace) -> Result<SearchInputs<'r>, AttemptError>
     where
         'a: 'r,
     {
         let StateMigration { run, workspace, access } = self.migrator;
+        let was_applied_in_other_cluster =
+            record.location().is_none() && self.migrator.was_applied_in_other_cluster().await?;
         let last_init = |previous_backend| LastInit {
             access: self.migrator.resolve_access(previous_backend),
             difference: difference(previous_backend, &workspace.state.backend),
         };
-        SearchInputs {
+        Ok(SearchInputs {
             task: &run.start.task,
             record,
             run_backend: self.migrator.backend_access(),
             cluster: ClusterStorage::from_summary(&self.cluster_summary),
             last_init: self.previous_backend.as_ref().map(last_init),
+            was_applied_in_other_cluster,
             recorded: self
                 .backend_at(SearchLocation::Recorded)
                 .map(|recorded| self.migrator.resolve_access(&recorded.backend)),
@@ -159,7 +162,7 @@ impl<'a> StateSearch<'a> {
             is_initialized: self.is_initialized(),
             is_clustered: access.is_clustered,
             creates_plan: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform | RunKind::PushState),
-        }
+        })
     }
 
     fn is_initialized(&self) -> bool {
@@ -409,9 +412,12 @@ impl<'a> StateSearch<'a> {
         let start = self.migrator.run.start;
         let error = |location| self.errors.get(&location).cloned().unwrap_or_default();
         Err(match failure {
-            SearchFailure::RecordedStateUnreadable(SearchLocation::Recorded) if start.kind == RunKind::Prepare => {
+            SearchFailure::RecordedStateUnreadable(SearchLocation::Recorded) | SearchFailure::LeftInOtherCluster
+                if start.kind == RunKind::Prepare =>
+            {
                 return self.migrator.migrate(None).await;
             }
+            SearchFailure::LeftInOtherCluster => return self.migrator.report_other_cluster().await,
             // The backend may respond to the next attempt, so the task only gets a warning.
             SearchFailure::RecordedStateUnreadable(location) => {
                 let mut reason = self.location_mismatch_message("and cannot read the first location");
