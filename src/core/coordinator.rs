@@ -504,12 +504,13 @@ impl Coordinator {
         }
     }
 
-    /// Retries the revisions that failed validation, once their retry time has passed. Call it every few seconds on the
-    /// leader.
+    /// Retries the revisions that failed validation, once their retry time has passed, and discards the removed tasks that
+    /// can no longer return. Call it every few seconds on the leader.
     pub fn retry_candidates(&mut self, time: Time) {
         self.state.time = time;
         if self.leadership.accepts_changes(&self.state) {
             definitions::retries::advance(&mut self.state);
+            self.state.registry.expire_absences(time.wall.timestamp());
         }
     }
 

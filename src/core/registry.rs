@@ -9,6 +9,7 @@
 //!
 //! `records::tasks` defines the registers, `coordinator` replicates them, and `task` runs the tasks.
 
+mod absence;
 mod adoption;
 mod candidates;
 mod comparison;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 
+pub use self::absence::Absence;
 pub use self::adoption::{
     Adoption, AdoptionEffect, Agents, Decision, Files, FilesReport, IgnoreReason, PendingChanges, ReporterRole,
     Reporters,

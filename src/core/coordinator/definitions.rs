@@ -228,6 +228,7 @@ pub(super) fn apply_registry_changes(
     let new_tasks: Vec<TaskName> = diff.added.iter().chain(unvalidated).cloned().collect();
     renames::detect_renames(&new_tasks, None, state);
     for task in &diff.removed {
+        applied::keep_for_return(task, state);
         task_removal::begin(task, state);
     }
     if !diff.is_empty() {
@@ -313,7 +314,10 @@ fn handle_presence_change(
     state.term.callers.mark_stale(name);
     match (old_presence, new_presence) {
         (_, TaskPresence::Absent) => delete_task_records(name, runs, recovery, state),
-        (TaskPresence::Absent, _) => wait_for_previous_run(name, recovery, state),
+        (TaskPresence::Absent, _) => {
+            applied::restore_after_return(name, before, state);
+            wait_for_previous_run(name, recovery, state);
+        }
         (_, TaskPresence::Enabled) => applied::assume_state_edited(name, state),
         (_, TaskPresence::Disabled) => {}
     }

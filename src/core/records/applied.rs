@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_proto::message::{Entry, VALUE_MAX};
+use serde::{Deserialize, Serialize};
 
 use super::{
     APPLIED_INSTANCES, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN_NAMES, SYNC, SyncRecord,
@@ -49,6 +50,32 @@ impl ResidualHistory {
         for (task, seen_names) in self.seen_names {
             histories.entry(task).or_default().attempts.latest.seen_names = seen_names;
         }
+    }
+}
+
+/// What a task that left the configuration files had applied. It is stored in the task's record until the task returns.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AppliedBeforeAbsence {
+    /// The guard baseline.
+    pub(crate) instances: Option<BTreeSet<u64>>,
+    pub(crate) sync: SyncRecord,
+    pub(crate) progress: Option<DependencyProgress>,
+}
+
+impl AppliedBeforeAbsence {
+    /// Encodes the data, omitting the instances of the progress if there are too many.
+    pub(crate) fn encode(mut self) -> String {
+        let text = serde_json::to_string(&self).unwrap_or_default();
+        if text.len() <= MAX_VALUE_SIZE / 2 {
+            return text;
+        }
+        self.progress = self.progress.map(|progress| progress.without_instances());
+        serde_json::to_string(&self).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
     }
 }
 

@@ -101,8 +101,8 @@ impl TaskRegistry {
             loaded.used_by(&revision.spec).blocks.iter().any(is_new)
         };
         let tasks =
-            self.tasks.iter().filter(|(_, task)| task.desired().is_some_and(|revision| has_new_block(revision)));
-        tasks.map(|(name, _)| name.clone()).collect()
+            before.tasks.iter().filter(|(_, task)| task.desired().is_some_and(|revision| has_new_block(revision)));
+        tasks.map(|(name, _)| name.clone()).filter(|name| self.has(name)).collect()
     }
 
     /// Returns a task's definition from this agent's configuration, or from the revision for an API-created task.

@@ -225,14 +225,19 @@ impl<'a> Reconciler<'a> {
             warn!(task = name.as_str(), "the task's configuration stays pending until the cluster version is raised");
         }
         let Decision::Adopt(files, effect) = decision.clone() else { return };
+        let at = self.leader.origin.at;
+        if files.definition.is_some() && self.registry.restore_absent(name, at) {
+            return self.apply(name, &self.adoption_context(name).decide_after_return());
+        }
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {
                 self.registry.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
             }
-            AdoptionEffect::Remove => {
-                self.handle_event_and_edit(name, Event::Removed(files), Task::delete);
+            AdoptionEffect::Remove if self.leader.stores_modules => {
+                self.handle_event_and_edit(name, Event::Removed(files), |task| task.leave_files(at));
             }
+            AdoptionEffect::Remove => self.handle_event_and_edit(name, Event::Removed(files), Task::delete),
             AdoptionEffect::KeepOverride => {
                 self.handle_event(name, Event::TookEffect(files));
                 self.handle_event(name, Event::CodeHashed);
@@ -250,14 +255,19 @@ impl<'a> Reconciler<'a> {
             files.parts.entry(key).or_insert(digest);
         }
         let definition = files.definition;
+        let at = self.leader.origin.at;
         self.handle_event_and_edit(name, Event::TookEffect(files), |Task { record, .. }| {
             if let Some(local_spec) = local_spec {
                 record.update_from_config(&local_spec);
                 record.directory = None;
+                record.absence = None;
                 let (_, configured_secrets) = Secrets::split(&local_spec);
                 record.secrets.0.retain(|name, _| !configured_secrets.0.contains_key(name));
-            } else if let (TaskOrigin::Api { shadow, .. }, None) = (&mut record.origin, definition) {
-                *shadow = None;
+            } else if definition.is_none() {
+                record.begin_absence(at);
+                if let TaskOrigin::Api { shadow, .. } = &mut record.origin {
+                    *shadow = None;
+                }
             }
         });
         self.handle_event(name, Event::CodeHashed);

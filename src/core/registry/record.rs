@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PendingChanges, RevisionOutcome, Secrets, TaskDirectory};
+use super::{Absence, PendingChanges, RevisionOutcome, Secrets, TaskDirectory};
 use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Work};
 use crate::extensible::{UnknownFields, is_default};
@@ -73,6 +74,9 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "redeployed")]
     pub redeployed_revision: u64,
+    /// What the name had when it left the configuration files, if it can still return.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub absence: Option<Arc<Absence>>,
     /// Fields added by later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -96,6 +100,7 @@ impl Default for TaskRecord {
             secrets: Secrets::default(),
             directory: None,
             redeployed_revision: 0,
+            absence: None,
             unknown: UnknownFields::default(),
         }
     }

@@ -415,9 +415,18 @@ impl TaskRegistry {
     /// Retains the revision of a run whose task is removed or not yet created, so that its pinned versions stay with
     /// the Terraform state that the run writes.
     pub fn retain_orphan_revision(&mut self, revision: &Arc<TaskRevision>) {
-        self.edit(&revision.spec.name, revision.created_at, |task| {
-            if task.record.deleted {
-                task.revisions = vec![revision.clone()];
+        let name = &revision.spec.name;
+        self.edit(name, revision.created_at, |task| {
+            let is_same = |kept: &&mut Arc<TaskRevision>| {
+                (kept.number, kept.created_at) == (revision.number, revision.created_at)
+            };
+            match task.revisions.iter_mut().find(is_same) {
+                _ if !task.record.deleted => {}
+                Some(kept) if task.record.absence.is_some() => *kept = revision.clone(),
+                _ => {
+                    task.record.absence = None;
+                    task.revisions = vec![revision.clone()];
+                }
             }
         });
     }
@@ -425,6 +434,10 @@ impl TaskRegistry {
     /// Drops the revisions that were retained for a removed task's Terraform state, now that the state was deleted or
     /// moved. If it moved to the task `moved_to`, that task inherits the pinned versions.
     pub fn record_state_deleted(&mut self, name: &TaskName, moved_to: Option<&TaskName>, leader: &LeaderInfo) {
+        // A task that returned to its deployment would hide the rename.
+        for name in moved_to.into_iter().chain([name]).filter(|name| !self.has(name)).collect::<Vec<_>>() {
+            self.edit(name, leader.origin.at, |task| task.end_absence(name));
+        }
         let task = self.entry(name);
         if self.rules.is_enabled(Rule::PinsFollowState)
             && let Some(previous) = task.current().or(task.revisions.last())

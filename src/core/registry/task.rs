@@ -22,7 +22,7 @@ pub struct Task {
     /// The task's metadata, which is not versioned.
     pub record: TaskRecord,
     /// The revisions, oldest first. The latest is the *candidate* if it is not the current one. A removed module task
-    /// retains its last revision.
+    /// retains its last revision, and a task that can still return retains all.
     pub revisions: Vec<Arc<TaskRevision>>,
 }
 
@@ -172,8 +172,8 @@ impl Task {
             }
             revisions.push(current.clone());
         }
-        let TaskRecord { id, pending_changes, .. } = std::mem::take(&mut self.record);
-        *self = Self { record: TaskRecord { id, pending_changes, ..TaskRecord::default() }, revisions };
+        let TaskRecord { id, pending_changes, absence, .. } = std::mem::take(&mut self.record);
+        *self = Self { record: TaskRecord { id, pending_changes, absence, ..TaskRecord::default() }, revisions };
         self.record.pending_changes.reset_parts(&[].into());
     }
 
@@ -181,6 +181,7 @@ impl Task {
     pub fn is_empty(&self) -> bool {
         self.record.deleted
             && self.revisions.is_empty()
+            && self.record.absence.is_none()
             && self.record.pending_changes == super::PendingChanges::default()
     }
 }

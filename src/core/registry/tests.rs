@@ -3,6 +3,7 @@
 
 mod adoption;
 mod provider_blocks;
+mod returns;
 mod rollback;
 mod variants;
 mod version;
@@ -176,6 +177,7 @@ fn a_removed_task_keeps_its_config_file_revision_and_its_deployed_revision() {
         cluster.run("1");
     }
     cluster.reload(&[]);
+    cluster.registry.expire_absences(i64::MAX);
     cluster.take_over("a2", &[]);
     let kept: Vec<u64> = cluster.registry.entry("m").revisions.iter().map(|it| it.number).collect();
     assert_eq!(kept, [1, 3]);

@@ -146,13 +146,23 @@ impl RolloutOrder {
         rules: Rules,
     ) -> Self {
         let node = |(task, progress): (TaskName, DependencyProgress)| {
-            let notified_successes = progress.preceding_successes().clone();
-            let is_restored = progress.epoch < restore_epoch.0;
-            let mut node = DependencyNode { progress, notified_successes, ..DependencyNode::default() };
-            node.update(if is_restored { DependencyProgress::mark_restored } else { |_: &mut DependencyProgress| () });
+            let mut node = DependencyNode::default();
+            node.load(progress, restore_epoch);
             (task, node)
         };
         Self { rules, epoch, nodes: stored.into_iter().map(node).collect_map(), ..Self::default() }
+    }
+
+    /// Returns what a tracked task has applied.
+    pub(crate) fn progress(&self, task: &str) -> Option<&DependencyProgress> {
+        Some(&self.nodes.get(task)?.progress)
+    }
+
+    /// Loads the progress of one task during a leadership term, as [`Self::new`] does.
+    pub(crate) fn restore(&mut self, task: &TaskName, progress: DependencyProgress, restore_epoch: Epoch) {
+        self.nodes.entry(task.clone()).or_default().load(progress, restore_epoch);
+        self.has_current_positions = false;
+        self.update(task, |_| ());
     }
 
     /// Makes pools wait for every source. `start -once` and `-inspect` must not report success for stale data.
@@ -602,6 +612,13 @@ impl RolloutOrder {
 }
 
 impl DependencyNode {
+    fn load(&mut self, progress: DependencyProgress, restore_epoch: Epoch) {
+        self.notified_successes = progress.preceding_successes().clone();
+        let is_restored = progress.epoch < restore_epoch.0;
+        self.progress = progress;
+        self.update(if is_restored { DependencyProgress::mark_restored } else { |_: &mut DependencyProgress| () });
+    }
+
     fn update(&mut self, change: impl FnOnce(&mut DependencyProgress)) {
         change(&mut self.progress);
         (self.definitely_applied, self.possibly_applied) = self.progress.bounds();

@@ -54,7 +54,7 @@ impl Attempts {
     }
 
     /// Whether there was a run after the last success, so that only another success puts the task in sync.
-    pub(super) fn has_run_since_success(&self) -> bool {
+    pub(crate) fn has_run_since_success(&self) -> bool {
         self.has_unknown_effects() || self.first_started_at().is_some()
     }
 

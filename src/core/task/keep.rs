@@ -46,7 +46,7 @@ pub(super) fn decide(task_state: &TaskState, sources: &Sources, holds: &Holds) -
 fn kept_inputs(task_state: &TaskState, sources: &Sources, holds: &Holds) -> Result<KeptInputs, &'static str> {
     let (task, spec, order) = (task_state.name(), &*task_state.definition.spec, &sources.order);
     let success = &task_state.history.saved().last_success;
-    let baseline = success.instances.as_ref().filter(|_| success.inherited_baseline.is_none());
+    let baseline = success.instances.as_ref().filter(|instances| success.baseline() == Some(instances));
     let (Some(baseline), Some(applied)) = (baseline, order.applied_hashes(task)) else {
         return Err("the instances that it has applied are unknown");
     };

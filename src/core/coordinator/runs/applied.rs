@@ -12,8 +12,8 @@ use crate::coordinator::Output;
 use crate::coordinator::state::State;
 use crate::definition::{Query, TaskSpec};
 use crate::ids::ResourceId;
-use crate::records;
-use crate::records::applied::ResidualHistory;
+use crate::records::applied::{AppliedBeforeAbsence, ResidualHistory};
+use crate::records::{self, SyncRecord};
 use crate::registry::Task;
 use crate::task::speculative::{base_task_name, is_speculative_name};
 use crate::task::{NewQueries, SavedHistory, SeenNames, SeenNamesByQuery, StartAttempt, TaskName, seen_names};
@@ -139,6 +139,38 @@ pub(crate) fn remove_task(task: &TaskName, state: &mut State) {
 pub(crate) fn keep_baseline(task: &TaskName, state: &mut State) {
     if state.tasks.view().spec(task).is_some_and(|spec| spec.module().is_some()) {
         set_inherited_baseline(task, baseline(task, state), state);
+    }
+}
+
+/// Keeps what a task has applied, in case it returns to the configuration files. Call it before the scheduler drops the task.
+pub(crate) fn keep_for_return(task: &TaskName, state: &mut State) {
+    let tasks = state.tasks.view();
+    let Some(mut history) = tasks.history(task).cloned() else { return };
+    // The events are not kept, and without them the device would seem to have the last success.
+    if history.attempts.has_run_since_success() || tasks.has_run(task) {
+        history.last_success.desired = None;
+    }
+    let applied = AppliedBeforeAbsence {
+        instances: history.last_success.baseline().cloned(),
+        sync: SyncRecord::from_history(&history),
+        progress: tasks.progress(task).cloned(),
+    };
+    state.registry.keep_applied(task, applied.encode());
+}
+
+/// Gives a task that has returned to the configuration files what it had applied. `before` is its entry during the absence.
+pub(crate) fn restore_after_return(task: &TaskName, before: &Task, state: &mut State) {
+    let applied = state.registry.entry(task).applied_before_absence(before).and_then(AppliedBeforeAbsence::decode);
+    let Some(AppliedBeforeAbsence { instances, sync, progress }) = applied else { return };
+    let mut history = SavedHistory::default();
+    sync.add_to(&mut history);
+    history.last_success.instances.clone_from(&instances);
+    state.tasks.histories().resume(task, history);
+    // The other instances are stored only with an event.
+    set_inherited_baseline(task, instances, state);
+    record_sync(task, state);
+    if let Some(progress) = progress {
+        state.tasks.failover().restore_progress(task, progress, state.view.restore_epoch);
     }
 }
 

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate_cluster::collections::{Collect as _, Sort as _};
 
@@ -40,15 +39,18 @@ pub(crate) fn detect_renames(
     if added.is_empty() || !state.settings.rules.is_enabled(Rule::RenamedTaskIsHeld) {
         return;
     }
-    let to_removed_task = |(name, task): &(&TaskName, &Arc<Task>)| {
+    let to_removed_task = |(name, task): &(&TaskName, Task)| {
         let was_used = || {
             task.revisions.last().is_some_and(|last| !last.needs_validation())
                 && !state.term.workspaces.get(*name).is_some_and(|it| it.is_destroyed())
         };
         RemovedTask { name: (*name).clone(), has_applied: history(name).map_or_else(was_used, has_applied) }
     };
-    let removed_tasks: Vec<_> =
-        state.registry.stored_tasks().iter().filter(|(_, task)| task.desired().is_none()).collect();
+    let removed_tasks = state.registry.stored_tasks().iter().filter(|(_, task)| task.desired().is_none());
+    let mut removed_tasks: Vec<_> = removed_tasks.map(|(name, task)| (name, Task::clone(task))).collect();
+    for (name, task) in &mut removed_tasks {
+        task.end_absence(name);
+    }
     let suspected_rename = |name: &TaskName| {
         if state.term.rename(name).is_some() {
             return None;

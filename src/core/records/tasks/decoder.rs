@@ -7,7 +7,7 @@ use quorate_cluster::collections::Sort as _;
 
 use super::{LocalTask, StoredTasks, prefix};
 use crate::records::{REPORTERS, TASK, TASK_REVISION, Undecodable, Values};
-use crate::registry::{PendingChanges, Task, TasksByName};
+use crate::registry::{Task, TasksByName};
 use crate::task::TaskName;
 
 /// A revision register: its name and its encoded value.
@@ -39,9 +39,7 @@ impl TaskDecoder {
             }
             let name = TaskName::from(name);
             let Some(task) = decode(&name, record, &revisions, undecodable) else { continue };
-            if !task.revisions.is_empty()
-                || task.record.deleted && task.record.pending_changes != PendingChanges::default()
-            {
+            if !task.revisions.is_empty() || task.record.deleted && !task.is_empty() {
                 old_hashes.remove(&name);
                 self.hashes.insert(name.clone(), (!undecodable.contains_key(&name)).then_some(hash));
                 self.cached.insert_mut(name, task.into());

@@ -151,6 +151,16 @@ impl AdoptionContext<'_> {
         Decision::Adopt(files, AdoptionEffect::Revise { revision: revision.into(), with_definition })
     }
 
+    /// Decides what the leader's files change in a task that has just returned to them.
+    pub(in crate::registry) fn decide_after_return(&self) -> Decision {
+        let pending_changes = &self.task.record.pending_changes;
+        if pending_changes.is_in_effect(&self.local_file_hashes()) {
+            Decision::Adopt(pending_changes.files_in_effect().clone(), AdoptionEffect::KeepOverride)
+        } else {
+            self.decide_for_leader_only()
+        }
+    }
+
     /// Returns the files to record if an operator overrode the leader's `files` and the task has not been edited in
     /// them since.
     fn files_if_overridden(&self, files: &Files) -> Option<Files> {

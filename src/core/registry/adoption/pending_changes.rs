@@ -228,6 +228,16 @@ impl PendingChanges {
         self.close_all();
     }
 
+    /// Returns these reports and pending changes with the files and overrides that were in effect in `earlier`.
+    pub(in crate::registry) fn with_files_in_effect_of(&self, earlier: &Self) -> Self {
+        Self {
+            in_effect: earlier.in_effect.clone(),
+            code_in_effect: earlier.code_in_effect.clone(),
+            overrides: earlier.overrides.clone(),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn code_in_effect(&self) -> &AdoptedCode {
         &self.code_in_effect
     }

@@ -14,7 +14,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use crate::definition::Fingerprint;
 use crate::definition::spec::Executor;
-use crate::rollout::{Effect, RolloutOrder, Targets};
+use crate::rollout::{DependencyProgress, Effect, RolloutOrder, Targets};
 use crate::task::applied::AttemptBasis;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunEvent;
@@ -98,6 +98,12 @@ impl FailoverHandler<'_> {
     pub(crate) fn restore_rollout(&mut self, order: RolloutOrder, targets: Targets) {
         self.sources.order = order;
         self.scheduler.targets = targets;
+    }
+
+    /// Restores the chain progress of a task that has returned to the configuration files.
+    pub(crate) fn restore_progress(&mut self, task: &TaskName, progress: DependencyProgress, restore_epoch: Epoch) {
+        self.sources.order.restore(task, progress, restore_epoch);
+        self.task_states.request_scheduling();
     }
 
     /// Initializes the assigner for a new leader. The first map has the last executor of each task, and `live_members`

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use crate::task::history::History;
 use crate::task::stale_runs::AssumedExitedRun;
 use crate::task::task_states::TaskStates;
-use crate::task::{Moment, RunId, SeenNamesByQuery, TaskName};
+use crate::task::{Moment, RunId, SavedHistory, SeenNamesByQuery, TaskName};
 
 /// Updates histories in memory. The caller persists the changes.
 pub(crate) struct HistoryHandler<'a> {
@@ -73,6 +73,16 @@ impl HistoryHandler<'_> {
     /// exist.
     pub(crate) fn clear_applied_instances(&mut self, task: &TaskName) {
         self.task_states.edit_history(task, |history| history.last_success_mut().instances = None);
+    }
+
+    /// Gives a task that has returned to the configuration files its last success and its sync status.
+    pub(crate) fn resume(&mut self, task: &str, earlier: SavedHistory) {
+        let Some(history) = self.task_states.history_mut(task) else { return };
+        let success = history.last_success_mut();
+        success.desired = earlier.last_success.desired;
+        success.instances = earlier.last_success.instances;
+        *history.sync_mut() = earlier.sync;
+        self.task_states.request_scheduling();
     }
 
     /// Sets the guard baseline that a task inherits with its state. The task need not exist.

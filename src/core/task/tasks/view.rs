@@ -10,7 +10,7 @@ use quorate_proto::MemberId;
 use crate::cluster::version::VersionTooOld;
 use crate::definition::{Query, TaskSpec};
 use crate::hold::Hold;
-use crate::rollout::{ClosedWindow, Outputs, RolloutBlocks};
+use crate::rollout::{ClosedWindow, DependencyProgress, Outputs, RolloutBlocks};
 use crate::task::assigner::NoExecutor;
 use crate::task::gate::Gate;
 use crate::task::holds::Holds;
@@ -315,6 +315,11 @@ impl<'a> TasksView<'a> {
     /// The module outputs from the last success of a task.
     pub(crate) fn task_outputs(self, task: &str) -> Option<&'a Arc<Outputs>> {
         self.sources.order.outputs(task)
+    }
+
+    /// What a task that is tracked like a chained one has applied.
+    pub(crate) fn progress(self, task: &str) -> Option<&'a DependencyProgress> {
+        self.sources.order.progress(task)
     }
 
     // Executors.
