@@ -81,6 +81,7 @@ mod run_kind;
 pub mod run_search;
 mod scheduler;
 pub mod seen_names;
+mod shared_address;
 mod skip;
 mod slots;
 mod sources;

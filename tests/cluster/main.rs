@@ -38,6 +38,7 @@ mod images;
 mod interrupted;
 mod late_success;
 mod leftovers;
+mod losses;
 mod lost_resources;
 mod manual;
 mod module;

@@ -34,6 +34,9 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
     let done = |()| Changed(ChangeResponse::Done);
     let request = if cx.force { request } else { rollout::postpone_first_run(request, cx.state) };
     admit(&request, cx.force, cx.state)?;
+    if let Some(task) = task_with_background_run(&request, cx.state) {
+        return Ok(RequestProgress::Busy(task.clone()));
+    }
     match request {
         Request::Forced(request) => {
             cx.force = true;
@@ -57,10 +60,6 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             let ticket = request_run(&task, &caller, cx)?;
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals: None }))
-        }
-        // An operator has not asked for the push, and cannot know when the next one starts.
-        Request::Manual { task, .. } | Request::Inspect { task } if state_pushes::is_active(&task, cx.state) => {
-            Ok(RequestProgress::Busy(task))
         }
         Request::Manual { caller, task, run } => manual::begin(task, run, caller, cx),
         Request::ReplaceState { task, replacement } => {
@@ -131,6 +130,18 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         | Request::Leave
         | Request::ForceLeave { .. } => unreachable!("other state machines handle these requests"),
     }
+}
+
+/// Returns the task of a request that must wait for a drift check or a state push. An operator has not asked for such a
+/// run, and cannot know when the next one starts.
+fn task_with_background_run<'a>(request: &'a Request, state: &State) -> Option<&'a TaskName> {
+    let (task, waits_for_push) = match request {
+        Request::Manual { task, .. } | Request::Inspect { task } => (task, true),
+        Request::SetEnabled { task, enabled: true, .. } => (task, false),
+        _ => return None,
+    };
+    (state.tasks.view().is_checking_drift(task) || waits_for_push && state_pushes::is_active(task, state))
+        .then_some(task)
 }
 
 /// Dismisses a task's holds, warnings and pending Terraform actions. A held task keeps its actions, because no run

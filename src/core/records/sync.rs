@@ -48,6 +48,8 @@ pub struct SyncRecord {
     forced_request: Option<(u64, BTreeSet<String>)>,
     #[serde(skip_serializing_if = "is_default")]
     is_empty_on_purpose: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    needs_address_check: bool,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -86,6 +88,7 @@ impl SyncRecord {
             warning: sync.warning,
             forced_request: sync.forced_request,
             is_empty_on_purpose: sync.is_empty_on_purpose,
+            needs_address_check: sync.needs_address_check,
             unknown: sync.unknown,
         }
     }
@@ -121,6 +124,7 @@ impl SyncRecord {
             warning: self.warning,
             forced_request: self.forced_request,
             is_empty_on_purpose: self.is_empty_on_purpose,
+            needs_address_check: self.needs_address_check,
             unknown: self.unknown,
         };
     }

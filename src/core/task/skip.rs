@@ -38,7 +38,8 @@ pub(super) fn fingerprint(
     let corrects_drift = run.corrects_drift || task_state.must_correct_drift();
     let is_required = !run.request.tickets.is_empty() || chain_needs_run(task_state, order) || corrects_drift;
     let may_skip = match run.trigger {
-        Trigger::DriftCheck => true,
+        // Without a fingerprint, a check reports only changes outside of Terraform.
+        Trigger::DriftCheck => !task_state.history.saved().sync.needs_address_check,
         _ if is_repeat || is_required => false,
         Trigger::Failover => !settings.run_all_on_failover,
         Trigger::Reload => true,

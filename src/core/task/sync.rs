@@ -50,6 +50,8 @@ pub struct SyncState {
     pub(crate) forced_request: Option<(u64, BTreeSet<String>)>,
     /// Whether a leader saw the last instances leave on purpose, so that the default guard lets the task remove them.
     pub(crate) is_empty_on_purpose: bool,
+    /// Whether the last apply may have deleted an address that another instance needs, and no drift check has ruled that out.
+    pub(crate) needs_address_check: bool,
     pub(crate) unknown: UnknownFields,
 }
 

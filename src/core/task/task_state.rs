@@ -408,7 +408,8 @@ impl TaskState {
 
     /// Whether the task must correct detected drift, and no run has attempted that yet.
     pub(super) fn must_correct_drift(&self) -> bool {
-        let corrects_drift = self.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
+        let corrects_drift = self.definition.spec.run.drift.is_some_and(|drift| drift.corrects)
+            || self.history.saved().sync.needs_address_check;
         corrects_drift && self.history.has_drifted() && self.history.saved().latest_run_applied()
     }
 

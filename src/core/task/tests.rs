@@ -15,6 +15,7 @@ mod retry;
 mod retry_later;
 mod rollout;
 mod schedule;
+mod shared_address;
 mod sharing;
 mod sync;
 mod trials;

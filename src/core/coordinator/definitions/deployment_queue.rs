@@ -4,7 +4,7 @@
 //! waits in this queue, and is served before the scheduler starts anything else for that task.
 //!
 //! An approval also waits here, but only for the end of the run that generated its plan. An inspection or a
-//! Terraform command waits for the push of an unsaved state.
+//! Terraform command waits for the push of an unsaved state, or for a drift check to stop.
 
 use std::time::Duration;
 

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use super::{Moment, PendingTrigger, TaskState};
-use crate::task::Trigger;
 use crate::task::incremental::restarts_drift_interval;
 use crate::task::report::RunResult;
 use crate::task::retry_policy::DEFAULT_BASE;
+use crate::task::{Trigger, shared_address};
 
 /// A drift check or repeat that is due early, because a device that was unreachable may have lost its configuration.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,8 @@ impl TaskState {
 
     pub(super) fn set_drift_timer(&mut self, at: Moment) {
         if self.is_idle_apart_from_noise() {
-            self.schedule.next_drift_check = self.schedule.next_drift_check.or_else(|| self.drift_due(at));
+            let due = || self.drift_due(at).into_iter().chain(shared_address::check_due(self, at)).min();
+            self.schedule.next_drift_check = self.schedule.next_drift_check.or_else(due);
         }
     }
 

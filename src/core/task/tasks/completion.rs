@@ -16,7 +16,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::task_state::{
     ApprovalUse, ChangeKind, Moment, PendingTrigger, ReplacedByReload, Run, RunPhase, TaskState,
 };
-use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, keep, preemption};
+use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, keep, preemption, shared_address};
 
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
 /// cause a busy loop.
@@ -123,6 +123,7 @@ impl AttemptCompletion<'_> {
     /// Finishes a run that applied its inputs. One that corrected drift restarts the interval, whatever its trigger.
     fn finish_applied(&mut self) {
         let has_corrected = self.task_state.run.as_ref().is_some_and(|run| run.corrects_drift);
+        self.task_state.history.sync_mut().needs_address_check = shared_address::may_be_deleted(self.task_state);
         self.finish_succeeded(RunResult::Success, "run succeeded".to_owned());
         let TaskState { history, definition, .. } = &mut *self.task_state;
         if has_corrected && history.latest().is_some_and(|event| !restarts_drift_interval(&definition.spec, event)) {
@@ -266,14 +267,14 @@ impl AttemptCompletion<'_> {
                 let level = if had_drift { Level::Info } else { Level::Warn };
                 let message = format!("drift: {text}");
                 end_drift_check(task_state, Ok(Some(text)), at);
-                let corrects_drift = task_state.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
-                if is_leader && task_state.definition.may_run() && corrects_drift {
+                if is_leader && task_state.definition.may_run() && task_state.must_correct_drift() {
                     task_state.add_trigger(Trigger::Drift, None, at);
                 }
                 (level, message)
             }
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) => {
                 end_drift_check(task_state, Ok(None), at);
+                task_state.history.sync_mut().needs_address_check = false;
                 (Level::Info, if had_drift { "drift: resolved" } else { "drift: none" }.to_owned())
             }
             Outcome::Failure(reason) | Outcome::TimedOut(reason) => {

@@ -132,6 +132,11 @@ impl<'a> TasksView<'a> {
         self.task_states.get(task).and_then(TaskState::regular_run).is_some()
     }
 
+    /// Whether this task's run is a drift check.
+    pub(crate) fn is_checking_drift(self, task: &str) -> bool {
+        self.task_states.get(task).and_then(TaskState::regular_run).is_some_and(|run| run.kind == RunKind::DriftCheck)
+    }
+
     /// Whether this task has a run of any kind, or is about to start one.
     pub(crate) fn is_busy(self, task: &str) -> bool {
         self.task_states.get(task).is_some_and(TaskState::is_busy)
