@@ -67,7 +67,7 @@ struct StoreHandles {
 }
 
 impl Authorizer {
-    /// Creates an authorizer that allows every request.
+    /// Creates an authorizer without access rules.
     pub fn allow_all() -> Self {
         Self::from_parts(None, None)
     }
@@ -108,7 +108,12 @@ impl Authorizer {
     }
 
     /// Authenticates a caller and returns its identity and roles.
-    pub fn admit(&self, identity: &Identity) -> Result<(Identity, ScopedRoles), UnknownToken> {
+    pub fn admit(&self, caller: &Caller) -> Result<(Identity, ScopedRoles), UnknownToken> {
+        let (identity, roles) = self.authenticate(&caller.identity)?;
+        Ok((identity, if caller.is_local_reader() { roles.read_only() } else { roles }))
+    }
+
+    fn authenticate(&self, identity: &Identity) -> Result<(Identity, ScopedRoles), UnknownToken> {
         let Some(rules) = &self.rules else { return Ok((identity.clone(), ScopedRoles::unrestricted())) };
         let now = now();
         let token_table = self.token_table();

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_core::access::AccessRules;
 pub use quorate_core::coordinator::Mode;
 use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
@@ -96,6 +97,8 @@ pub struct Network {
     pub advertise: Option<SocketAddr>,
     /// The configured gossip encryption keys, used until the cluster agrees on others. `None` disables encryption.
     pub ring: Option<Ring>,
+    /// The users that may be at the other end of a control connection.
+    pub trusted_users: TrustedUsers,
 }
 
 /// Settings of an agent.

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use actix_web::{App, web};
 use quorate_agent::handle::{ClusterSnapshot, ForwardedRequest, Handle};
 pub use quorate_base::listener::Addr;
+pub use quorate_base::socket_owner::TrustedUsers;
 use quorate_peer::address::listen_hint;
 use quorate_report::audit::AuditTrail;
 use tokio::sync::{mpsc, oneshot};
@@ -85,6 +86,8 @@ pub struct Settings {
     pub admin_socket: Option<PathBuf>,
     /// Whether the operator has explicitly allowed all remote callers full write access.
     pub insecure: bool,
+    /// The local users that are not limited to the `read` role.
+    pub trusted_users: TrustedUsers,
     /// The name under which this agent registers in Consul. Empty if it does not register.
     pub service_name: String,
 }
@@ -190,7 +193,8 @@ pub fn serve(
         audit: settings.audit.clone(),
         shutdown,
     };
-    let limits = settings.limits;
+    let listen_config =
+        server::ListenConfig { listener, tls, limits: settings.limits, trusted_users: settings.trusted_users };
     let (result_tx, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("http".to_owned())
@@ -199,7 +203,7 @@ pub fn serve(
                 if let Some(certificate) = certificate {
                     actix_web::rt::spawn(certificate.watch());
                 }
-                run(context, listener, admin_listener, tls, limits, forwarded).await
+                run(context, listen_config, admin_listener, forwarded).await
             });
             if let Err(error) = &outcome {
                 tracing::error!(%error, "the HTTP API stopped");
@@ -213,17 +217,18 @@ pub fn serve(
 
 async fn run(
     context: ApiContext,
-    listener: Listener,
+    listen_config: server::ListenConfig,
     admin_listener: Option<Listener>,
-    tls: Option<rustls::ServerConfig>,
-    limits: Limits,
     forwarded: mpsc::Receiver<ForwardedRequest>,
 ) -> io::Result<()> {
     let handle = context.handle.clone();
     // The local administrator has a separate server, so that a flood of other requests does not affect it.
     let admin_server = admin_listener.map(|listener| {
         let context = ApiContext { is_admin_socket: true, guard: guard::Guard::new(None, &[]), ..context.clone() };
-        serve_on(context, server::ListenConfig { listener, tls: None, limits: Limits::default() })
+        serve_on(
+            context,
+            server::ListenConfig { listener, tls: None, limits: Limits::default(), trusted_users: TrustedUsers::All },
+        )
     });
     let admin_server = async {
         match admin_server {
@@ -231,8 +236,7 @@ async fn run(
             None => Ok(()),
         }
     };
-    let servers =
-        futures_util::future::try_join(serve_on(context, server::ListenConfig { listener, tls, limits }), admin_server);
+    let servers = futures_util::future::try_join(serve_on(context, listen_config), admin_server);
     // Completes only when a server stops or fails.
     tokio::select! {
         outcome = servers => outcome.map(drop),

@@ -42,6 +42,7 @@ use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::rt::{System, SystemRunner};
 use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_peer::keepalive::set_keepalive;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -61,6 +62,7 @@ pub(crate) struct ListenConfig {
     /// The TLS configuration, or `None` for plain HTTP.
     pub(crate) tls: Option<rustls::ServerConfig>,
     pub(crate) limits: Limits,
+    pub(crate) trusted_users: TrustedUsers,
 }
 
 /// Creates the runtime for a server thread. It is small, because nothing on it blocks.
@@ -89,6 +91,7 @@ where
     // An actix service has a timer that wakes this thread twice a second, so keep it only while connections use it.
     // `app` must have no routes with parameters, because actix leaks their names each time.
     let mut cached_service = Weak::new();
+    let trusted_users = listen_config.trusted_users;
     let service = async || {
         if let Some(service) = cached_service.upgrade() {
             return Ok(service);
@@ -99,9 +102,9 @@ where
             .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
             .graceful_shutdown_signal(move || drain_signal.clone().cancelled_owned())
-            .on_connect_ext(|connection: &TrackedStream, data| {
+            .on_connect_ext(move |connection: &TrackedStream, data| {
                 data.insert(connection.table_entry().clone());
-                data.insert(caller::PeerCredential::from_connection(connection.stream()));
+                data.insert(caller::PeerCredential::from_connection(connection.stream(), trusted_users));
             })
             .h1(map_config(app(), |()| AppConfig::default()));
         let service =

@@ -10,5 +10,6 @@ pub mod plain_text;
 pub mod runtime;
 pub mod script;
 pub mod secret;
+pub mod socket_owner;
 pub mod text_file;
 pub mod tls;

@@ -318,6 +318,7 @@ fn render_self(caller: &TokenSelf) -> String {
     let roles: Vec<String> =
         caller.roles.iter().map(|scoped_role| format!("{}{}", scoped_role.role, tasks(&scoped_role.tasks))).collect();
     let anonymous_access = match (caller.access, caller.anonymous.known()) {
+        (false, Some(AnonymousPolicy::Read)) => "has read access: there is no `access` block, so use sudo for more",
         (false, _) => "has full access: access control is disabled (no `access` block)",
         (true, Some(AnonymousPolicy::Deny)) => "has no access",
         (true, Some(AnonymousPolicy::Read)) => "has read access",
@@ -326,7 +327,7 @@ fn render_self(caller: &TokenSelf) -> String {
     render_fields(&[
         ("you are", format!("{}, at {} through {}", caller.name, caller.address, caller.agent)),
         ("roles", if roles.is_empty() { "none".to_owned() } else { roles.join("; ") }),
-        ("anybody", anonymous_access.to_owned()),
+        (if caller.access { "anybody" } else { "your user" }, anonymous_access.to_owned()),
     ])
 }
 

@@ -103,6 +103,7 @@ pub(super) fn settings(
     let data_dir = config_context.path(raw.data_dir.as_ref().map_or(crate::DATA_DIR, |dir| &dir.value));
     let access = access::access(raw, http_tls.as_ref(), &data_dir, problems);
     let insecure = access::check_unauthenticated_access(raw, &http_addr, http_tls.as_ref(), access.as_ref(), problems);
+    let trusted_users = access::trusted_users(raw, &http_addr, http_tls.as_ref(), access.as_ref());
     let cluster = cluster::high_availability(raw, config_context, problems);
     role::reject_witness_without_cluster(raw, problems);
     let working_dir = config_context.path(raw.working_dir.as_ref().map_or("sync-tasks", |dir| &dir.value));
@@ -158,6 +159,7 @@ pub(super) fn settings(
             limits: limits::limits(raw.limits.as_ref(), problems),
             access,
             insecure,
+            trusted_users,
             audit: audit::audit(raw.audit.as_ref(), config_context, problems),
             object_context: context,
         },

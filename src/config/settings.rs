@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use quorate_base::listener::{Addr, Limits};
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_base::tls::server::Tls;
 use quorate_core::access::AccessRules;
 use quorate_core::{definition, task};
@@ -105,10 +106,12 @@ pub struct ApiSettings {
     pub tls: Option<Tls>,
     /// The connection limits.
     pub limits: Limits,
-    /// The access rules, or `None` if every caller has full access.
+    /// The access rules, or `None` without an `access` block.
     pub access: Option<AccessRules>,
     /// Whether remote callers have unauthenticated write access, as allowed by `insecure = true`.
     pub insecure: bool,
+    /// The local users that are not limited to the `read` role.
+    pub trusted_users: TrustedUsers,
     /// The audit settings, or `None` if auditing is disabled.
     pub audit: Option<audit::Settings>,
     /// The context for parsing task objects from the API.
@@ -181,6 +184,8 @@ pub struct HighAvailability {
     pub advertise: Option<SocketAddr>,
     /// The gossip encryption keys. The first encrypts, and the rest only decrypt. Empty if encryption is disabled.
     pub keys: Vec<ClusterKey>,
+    /// The users that may be at the other end of a control connection.
+    pub trusted_users: TrustedUsers,
     /// Encryption at rest, if configured.
     pub at_rest: Option<AtRest>,
     /// `instance { address }`: the host of the API for other agents; empty if not configured.

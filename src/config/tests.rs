@@ -638,3 +638,23 @@ fn secrets_do_not_reach_a_diagnostic() {
     let rendered = over(&format!("encrypt = {KEY}"), &Overrides::default()).expect_err("refused").to_string();
     assert!(!rendered.contains("AAEC"), "{rendered}");
 }
+
+#[test]
+fn other_local_users_are_trusted_only_if_the_configuration_says_so() {
+    use quorate_base::socket_owner::TrustedUsers::{All, RootAndSelf};
+    for (text, expected) in [
+        ("", RootAndSelf),
+        ("http_addr = \"[::1]:8558\"", RootAndSelf),
+        ("access { enabled = false }", RootAndSelf),
+        ("insecure = true", All),
+        ("access { default = \"write\" }", All),
+        ("http_addr = \"unix:///run/api.sock\"", All),
+    ] {
+        assert_eq!(good(text).api.trusted_users, expected, "{text}");
+    }
+    let key = "encrypt = \"q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA=\"";
+    for (text, expected) in [("", RootAndSelf), ("encrypt = \"none\"", All), (key, All)] {
+        let cluster = good(&gossip(&format!("expect = 1\n{text}"))).cluster.unwrap();
+        assert_eq!(cluster.trusted_users, expected, "{text}");
+    }
+}

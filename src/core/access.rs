@@ -24,7 +24,7 @@ mod token;
 mod token_table;
 
 pub use self::caller::Caller;
-pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity};
+pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity, UNKNOWN_UID};
 pub use self::lockout::{Locked, Lockout};
 pub use self::pattern::{PATTERN_MAX, PatternError, check_pattern, matches};
 pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, RecordError, TokenRecord};

@@ -12,11 +12,12 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
     // The patterns are exhaustive, so that a new setting must be compared here, or be left to the reload.
     let Settings { id, metadata: _, api, data_dir, runs, reporting, cluster, tasks: _, blocks: _, terraform, sources } =
         running;
-    let ApiSettings { addr, tls, limits, access, insecure, audit, object_context: _ } = api;
+    let ApiSettings { addr, tls, limits, access, insecure, trusted_users, audit, object_context: _ } = api;
     let RunSettings { working_dir, max_parallel, spare_slots, executors, executor, logs, env } = runs;
     let Reporting { log, notify, telemetry } = reporting;
     let follows_max_parallel =
         [runs, &reloaded.runs].iter().all(|runs| runs.executor.capacity == usize::from(runs.max_parallel));
+    let has_same_listener = (addr, tls, access) == (&reloaded.api.addr, &reloaded.api.tls, &reloaded.api.access);
     let comparisons = [
         ("id", *id != reloaded.id),
         ("role", running.role() != reloaded.role()),
@@ -27,7 +28,10 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
         ("notify", !has_same_items(notify, &reloaded.reporting.notify)),
         ("telemetry", *telemetry != reloaded.reporting.telemetry),
         ("access", *access != reloaded.api.access),
-        ("insecure", *insecure != reloaded.api.insecure),
+        (
+            "insecure",
+            *insecure != reloaded.api.insecure || has_same_listener && *trusted_users != reloaded.api.trusted_users,
+        ),
         ("data_dir", *data_dir != reloaded.data_dir),
         ("working_dir", *working_dir != reloaded.runs.working_dir),
         ("log_level", log.level != reloaded.reporting.log.level),

@@ -36,6 +36,7 @@ pub(super) fn for_api(settings: &quorate_config::Settings) -> quorate_api::Setti
         audit: None,
         admin_socket: settings.api.access.is_some().then(|| settings.data_dir.join(quorate_config::ADMIN_SOCKET)),
         insecure: settings.api.insecure,
+        trusted_users: settings.api.trusted_users,
         service_name: registration.map_or_else(String::new, |it| it.service_name.clone()),
     }
 }
@@ -84,7 +85,12 @@ pub(super) fn for_agent(
         version: quorate_cluster::version::NEWEST,
     };
     let ring = settings.cluster.as_ref().map(|ha| build_keyring(&ha.keys)).transpose()?.flatten();
-    let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
+    let network = settings.cluster.as_ref().map(|ha| Network {
+        bind: ha.bind,
+        advertise: ha.advertise,
+        ring,
+        trusted_users: ha.trusted_users,
+    });
     let consul_backend = providers::consul_access(&settings);
     let secrets = RunTemplateRenderer::new(env::utf8_vars(), clients);
     let consul = settings.sources.consul_for_tasks().cloned();

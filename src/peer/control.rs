@@ -13,6 +13,7 @@ mod contents;
 mod frames;
 mod inbound;
 mod serve;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::runtime;
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_proto::MemberId;
 use quorate_proto::noise::{Channel, Handshake};
 use quorate_proto::seal::{Fingerprint, Ring, SenderKeys};
@@ -105,6 +107,7 @@ pub struct Control {
 struct Shared {
     cluster_name: String,
     keys: GossipKeys,
+    trusted_users: TrustedUsers,
     inbound: InboundLimits,
     metrics: Arc<Metrics>,
     advertise_addr: watch::Receiver<SocketAddr>,
@@ -145,6 +148,8 @@ pub struct Dependencies {
     pub cluster_name: String,
     /// The keys for the connections.
     pub keys: GossipKeys,
+    /// The users that may be at the other end of a connection.
+    pub trusted_users: TrustedUsers,
     /// The advertised gossip address.
     pub advertise_addr: watch::Receiver<SocketAddr>,
     /// Channel to the gossip thread.
@@ -174,6 +179,7 @@ impl Control {
         let Dependencies {
             cluster_name,
             keys,
+            trusted_users,
             advertise_addr,
             commands,
             api_requests,
@@ -185,6 +191,7 @@ impl Control {
         let shared = Shared {
             cluster_name,
             keys,
+            trusted_users,
             inbound: InboundLimits {
                 member_ips,
                 unauthenticated: std::sync::Mutex::default(),
@@ -366,7 +373,7 @@ impl Control {
         let keys: Vec<_> = keys.map_or_else(|| vec![None], |keys| keys.into_iter().map(Some).collect());
         let mut last_error = None;
         for fingerprint in keys {
-            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+            let mut stream = users::connect(to, self.shared.trusted_users).await?;
             set_keepalive(&stream);
             let key = fingerprint.and_then(|fingerprint| ring.as_ref()?.key(fingerprint));
             let handshake = Handshake::initiator(&self.shared.cluster_name, key).map_err(std::io::Error::other)?;

@@ -7,6 +7,7 @@ mod chains;
 mod cluster;
 mod events;
 mod explain;
+mod local_users;
 mod logs;
 mod shortfalls;
 mod single;

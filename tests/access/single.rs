@@ -23,7 +23,7 @@ fn access_control_is_off_without_an_access_block() {
     assert!(!site[0].dir.join("data/admin.sock").exists());
     let refused = site.quorate(0, None, &["token", "create", "-role", "admin"]);
     assert!(stderr(&refused).contains("access control is off: add an `access` block"), "{}", stderr(&refused));
-    site[0].wait_log("(no authentication)");
+    site[0].wait_log("other local users may read");
 }
 
 #[test]

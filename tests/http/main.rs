@@ -267,6 +267,7 @@ fn settings(addr: SocketAddr, follower_requests: FollowerRequests) -> Settings {
         tls: None,
         admin_socket: None,
         insecure: false,
+        trusted_users: quorate::api::TrustedUsers::RootAndSelf,
         // All clients of these tests have one address.
         limits: Limits { per_client: 600, ..Limits::default() },
         audit: None,

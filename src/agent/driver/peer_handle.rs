@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_base::clock;
 use quorate_base::runtime;
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_cluster::leadership::Rules;
 use quorate_cluster::membership::{Routes, Stats};
 use quorate_cluster::{Cluster, Lease, View};
@@ -195,6 +196,7 @@ impl Links {
         let control = Control::new(control::Dependencies {
             cluster_name: settings.cluster.name.clone(),
             keys: local.keys.clone(),
+            trusted_users: settings.network.as_ref().map_or(TrustedUsers::RootAndSelf, |network| network.trusted_users),
             advertise_addr: local.advertise_addr.subscribe(),
             commands: commands.clone(),
             api_requests,

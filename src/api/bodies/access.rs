@@ -123,7 +123,7 @@ pub struct TokenSelf {
     pub agent: String,
     /// Whether there is an `access` block.
     pub access: bool,
-    /// Permissions of anonymous callers: `deny`, `read` or `write`.
+    /// The caller's permissions without a token: `deny`, `read` or `write`.
     pub anonymous: OpenEnum<AnonymousPolicy>,
     /// The caller's additional permissions.
     pub roles: Vec<TokenRole>,

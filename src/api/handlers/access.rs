@@ -9,7 +9,7 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::TasksSnapshot;
 use quorate_agent::member_health::MemberHealth;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::access::{Identity, RequiredPermission, Role, Scope, ScopedRoles, UnknownToken};
+use quorate_core::access::{Caller, RequiredPermission, Role, Scope, ScopedRoles, UnknownToken};
 use quorate_core::health::Dependency;
 use quorate_core::resource_changes::ResourceChanges;
 use quorate_core::task::report::TaskReport;
@@ -70,12 +70,19 @@ impl From<UnknownToken> for AccessDenied {
 
 /// Checks whether these roles are sufficient.
 pub(crate) fn authorize(
-    identity: &Identity,
+    caller: &Caller,
     roles: &ScopedRoles,
     permission: &RequiredPermission,
 ) -> Result<(), AccessDenied> {
     if roles.allows(permission) {
         return Ok(());
+    }
+    let identity = &caller.identity;
+    if caller.is_local_reader() {
+        return Err(AccessDenied::Forbidden(format!(
+            "this request requires {permission}; {identity} has {roles}. Only root and the agent's user have full \
+             access: use sudo, or add an `access` block to the agent's configuration and use a token"
+        )));
     }
     if identity.is_anonymous() {
         return Err(AccessDenied::Unauthenticated(format!(
@@ -191,12 +198,17 @@ pub(super) fn without_addresses(changes: &ResourceChanges) -> Arc<ResourceChange
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::access::Identity;
+
     use super::*;
 
     #[test]
     fn an_access_denial_reports_the_required_role_and_the_caller() {
         let permission = RequiredPermission::new(Role::Operate, Scope::Task("web".to_owned()));
-        let denial = |identity: &Identity| authorize(identity, &ScopedRoles::default(), &permission).unwrap_err();
+        let denial = |identity: &Identity| {
+            let caller = Caller { identity: identity.clone(), ..Caller::unknown() };
+            authorize(&caller, &ScopedRoles::default(), &permission).unwrap_err()
+        };
         let AccessDenied::Unauthenticated(text) = denial(&Identity::Anonymous) else { panic!("401") };
         assert!(
             text.starts_with("this request requires the operate role for task web, and no token was sent"),

@@ -66,7 +66,7 @@ fn standby_check(
     context: &AgentContext<'_>,
     call: &Call<'_>,
 ) -> Option<Check> {
-    let roles = context.api.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
+    let roles = context.api.handle.authorizer.admit(call.caller).ok().map(|(_, roles)| roles);
     let body = StandbyBody::from_report(report, |task| {
         roles.as_ref().is_some_and(|roles| roles.allows_task(Role::Read, task))
     });

@@ -72,7 +72,7 @@ pub(super) fn authorize_references(context: &LeaderContext<'_>, call: &Call<'_>,
     let existing_permissions =
         context.tasks.specs.get(&spec.name).map(|it| required_permissions(it)).unwrap_or_default();
     for permission in new_permissions.iter().filter(|permission| !existing_permissions.contains(permission)) {
-        access::authorize(&call.caller.identity, context.roles, permission)?;
+        access::authorize(call.caller, context.roles, permission)?;
     }
     Ok(())
 }

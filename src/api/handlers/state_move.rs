@@ -33,7 +33,7 @@ pub(crate) async fn move_to(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
     let from = parse_task_name(call)?;
     let to = parse_target(call.query)?;
     let permission = RequiredPermission::new(Role::Admin, Scope::Task(to.clone()));
-    access::authorize(&call.caller.identity, context.roles, &permission)?;
+    access::authorize(call.caller, context.roles, &permission)?;
     if from == to {
         return Err(ApiError::invalid("the old and the new name are the same"));
     }

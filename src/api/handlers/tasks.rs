@@ -36,7 +36,7 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     let (body, spec) = parse_task_request(context, call.body.to_vec()).await?;
     let task = &body["task"];
     let permission = RequiredPermission::new(Role::Admin, Scope::Task(spec.name.to_string()));
-    access::authorize(&call.caller.identity, roles, &permission)?;
+    access::authorize(call.caller, roles, &permission)?;
     super::rollout::authorize_references(context, call, &spec)?;
     let task_with_defaults = handle.task_objects.to_json(&spec);
     let mut warnings = Vec::new();

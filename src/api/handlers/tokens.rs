@@ -107,14 +107,16 @@ pub(crate) fn show_self(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResp
         .identity_roles()
         .iter()
         .map(|scoped| TokenRole { role: scoped.role.as_str().to_owned(), tasks: scoped.tasks.patterns().to_vec() });
+    let is_reader = call.caller.is_local_reader();
+    let default_policy = authorizer.rules().map_or(AnonymousPolicy::Write, |rules| rules.default);
     let body = TokenSelf {
         kind: identity.kind().to_owned(),
         name: identity.to_string(),
         address: call.caller.address.clone(),
         agent: call.caller.agent.clone(),
         access: authorizer.rules().is_some(),
-        anonymous: authorizer.rules().map_or(AnonymousPolicy::Write, |rules| rules.default).into(),
-        roles: if authorizer.rules().is_some() { caller_roles.collect() } else { Vec::new() },
+        anonymous: if is_reader { AnonymousPolicy::Read } else { default_policy }.into(),
+        roles: if authorizer.rules().is_some() || is_reader { caller_roles.collect() } else { Vec::new() },
         token,
         request_id: call.id(),
     };

@@ -167,7 +167,7 @@ pub(super) fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &W
         WaitError::TooMany => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error),
         WaitError::AddressHidden(task) => {
             let permission = RequiredPermission::new(Role::Operate, Scope::Task(task.to_string()));
-            let denial = access::authorize(&call.caller.identity, context.roles, &permission).err();
+            let denial = access::authorize(call.caller, context.roles, &permission).err();
             ApiError::new(denial.map_or(StatusCode::FORBIDDEN, |it| ApiError::from(it).status()), error)
         }
     }

@@ -26,7 +26,7 @@ pub(crate) async fn check_request(
     caller: &mut Caller,
 ) -> Result<(), AccessDenied> {
     let authorizer = &context.handle.authorizer;
-    let Some(rules) = authorizer.rules() else { return Ok(()) };
+    let Some(rules) = authorizer.rules() else { return authorize_caller(context, operation, caller) };
     if operation.is_read_only && rules.open.contains(request.path()) {
         return Ok(());
     }
@@ -49,7 +49,7 @@ pub(crate) async fn check_request(
     };
     let (accessor, description) = (String::new(), String::new());
     caller.identity = Identity::Token(TokenIdentity { hash, accessor, description });
-    if authorizer.admit(&caller.identity).is_err() {
+    if authorizer.admit(caller).is_err() {
         // The token may be new, created on another agent.
         let may_be_new = !address.is_some_and(|address| authorizer.recently_failed(address, token_id));
         let cluster = context.handle.cluster();
@@ -71,7 +71,7 @@ pub(crate) async fn check_request(
             tokio::time::sleep(limits::UNKNOWN_TOKEN_TIMEOUT).await;
         }
     }
-    let outcome = authorizer.admit(&caller.identity);
+    let outcome = authorizer.admit(caller);
     match (&outcome, address) {
         (Ok(_), Some(address)) => authorizer.record_success(address, token_id),
         (Ok(_), None) => {}
@@ -82,9 +82,9 @@ pub(crate) async fn check_request(
 
 /// Checks the permission of a known caller.
 fn authorize_caller(context: &ApiContext, operation: &Operation, caller: &mut Caller) -> Result<(), AccessDenied> {
-    let (identity, roles) = context.handle.authorizer.admit(&caller.identity)?;
+    let (identity, roles) = context.handle.authorizer.admit(caller)?;
     caller.identity = identity;
-    authorize(&caller.identity, &roles, &operation.required_permission())
+    authorize(caller, &roles, &operation.required_permission())
 }
 
 /// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers

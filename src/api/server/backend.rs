@@ -22,6 +22,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
 use quorate_base::runtime;
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_core::state::{
     StateAccess, StateAuthError, StateCall, StateCaller, StateRequest, StateResponse, StateService, content_md5,
 };
@@ -145,8 +146,12 @@ async fn run(context: RunApiContext, listener: TcpListener) -> io::Result<()> {
     let shutdown = context.shutdown.clone();
     let app_data = web::Data::new(context);
     let app = || App::new().app_data(app_data.clone()).default_service(web::to(respond));
-    let listen_config =
-        server::ListenConfig { listener: Listener::Tcp(listener), tls: None, limits: limits::RUN_CONNECTIONS };
+    let listen_config = server::ListenConfig {
+        listener: Listener::Tcp(listener),
+        tls: None,
+        limits: limits::RUN_CONNECTIONS,
+        trusted_users: TrustedUsers::All,
+    };
     server::serve(listen_config, app, Arc::new(NoConnectionMetrics), shutdown).await
 }
 

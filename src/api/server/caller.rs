@@ -4,8 +4,9 @@ use std::fs;
 
 use actix_web::HttpRequest;
 use quorate_agent::handle::Caller;
+use quorate_base::socket_owner::{self, TrustedUsers};
 use quorate_base::tls;
-use quorate_core::access::{Identity, NAME_MAX, NAMES_MAX};
+use quorate_core::access::{Identity, NAME_MAX, NAMES_MAX, UNKNOWN_UID};
 
 use super::stream::Stream;
 use crate::{ApiContext, USE_TOKEN_HEADER};
@@ -20,25 +21,30 @@ pub(crate) enum PeerCredential {
     Anonymous,
     /// A certificate that the handshake has checked, with these names.
     Certificate(Vec<String>),
-    /// The user of the process at the other end of a Unix socket, as the kernel reports it.
+    /// The user at the other end of a Unix socket, or an untrusted user on the loopback, as the kernel reports it.
     User(u32, Option<String>),
 }
 
 impl PeerCredential {
     /// Reads the identity from a connection.
-    pub(crate) fn from_connection(connection: &Stream) -> Self {
+    pub(crate) fn from_connection(connection: &Stream, trusted_users: TrustedUsers) -> Self {
+        if let (TrustedUsers::RootAndSelf, Some(stream)) = (trusted_users, connection.tcp()) {
+            let uid = socket_owner::of_client(stream).ok().flatten().unwrap_or(UNKNOWN_UID);
+            // A trusted user stays anonymous, so that it does not bypass a leader's `access` block.
+            return if socket_owner::is_root_or_self(uid) { Self::Anonymous } else { Self::user(uid) };
+        }
         match connection {
-            Stream::Local(stream) => {
-                let Ok(peer) = stream.peer_cred() else { return Self::Anonymous };
-                let passwd = fs::read_to_string(PASSWD_PATH).unwrap_or_default();
-                Self::User(peer.uid(), lookup_user_name(&passwd, peer.uid()))
-            }
+            Stream::Local(stream) => stream.peer_cred().map_or(Self::Anonymous, |peer| Self::user(peer.uid())),
             Stream::Tls(stream) => match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
                 Some(certificate) => Self::Certificate(valid_names(tls::names(certificate))),
                 None => Self::Anonymous,
             },
             Stream::Plain(_) => Self::Anonymous,
         }
+    }
+
+    fn user(uid: u32) -> Self {
+        Self::User(uid, lookup_user_name(&fs::read_to_string(PASSWD_PATH).unwrap_or_default(), uid))
     }
 }
 

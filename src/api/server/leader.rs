@@ -65,9 +65,9 @@ pub(super) fn authorize_request(
     operation: &Operation,
     request: &mut ApiRequest,
 ) -> Result<ScopedRoles, AccessDenied> {
-    let (identity, roles) = handle.authorizer.admit(&request.caller.identity)?;
-    access::authorize(&identity, &roles, &operation.required_permission())?;
+    let (identity, roles) = handle.authorizer.admit(&request.caller)?;
     request.caller.identity = identity;
+    access::authorize(&request.caller, &roles, &operation.required_permission())?;
     Ok(roles)
 }
 

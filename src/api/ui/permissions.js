@@ -28,7 +28,7 @@ const matches = (pattern, task) => new RegExp(`^${pattern.replace(/[^\w*?-]/g, "
 
 /** Returns why the user is denied `role` for `task` (for all tasks if omitted), or an empty string if allowed. */
 function denialReason(self, role, task) {
-  if (!self?.access || self.anonymous === "write") return "";
+  if (!self || self.anonymous === "write") return "";
   const enough = (scoped) => ROLES.indexOf(scoped.role) >= ROLES.indexOf(role)
     && (scoped.tasks.length === 0 || (task !== undefined && scoped.tasks.some((pattern) => matches(pattern, task))));
   if (self.roles.some(enough)) return "";

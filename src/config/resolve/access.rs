@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_base::listener::Addr;
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_base::tls::server::Tls;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{
@@ -113,6 +114,19 @@ fn tasks(rule: &RawByCertificate, problems: &mut Diagnostics) -> Vec<String> {
         }
     }
     tasks.value.iter().map(|pattern| pattern.value.clone()).collect()
+}
+
+/// Trusts only root and the agent's user on a TCP address, unless the configuration says who may use the API.
+pub(super) fn trusted_users(
+    raw: &RawRoot,
+    addr: &Addr,
+    tls: Option<&Tls>,
+    rules: Option<&AccessRules>,
+) -> TrustedUsers {
+    let is_explicit = rules.is_some()
+        || tls.is_some_and(|tls| tls.client_cas.is_some())
+        || raw.insecure.as_ref().is_some_and(|insecure| insecure.value);
+    if is_explicit || addr.tcp().is_none() { TrustedUsers::All } else { TrustedUsers::RootAndSelf }
 }
 
 /// Whether anonymous remote callers have full access, which requires `insecure = true`. Otherwise, an API on a

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::{LeadershipMode, Profile};
 use quorate_cluster::version::{NEWEST, OLDEST};
@@ -74,9 +75,10 @@ pub(super) fn high_availability(
     let advertise = advertise(gossip, bind, problems);
     let has_witness = cluster.is_some_and(|cluster| cluster.value.witness.is_some());
     let expect = expect(gossip, block_span, &seeds, bind, advertise, has_witness, problems);
-    let keys = match encryption {
-        GossipEncryption::Keys(keys) => keys,
-        GossipEncryption::Missing | GossipEncryption::Disabled | GossipEncryption::Invalid => Vec::new(),
+    let (keys, trusted_users) = match encryption {
+        GossipEncryption::Keys(keys) => (keys, TrustedUsers::All),
+        GossipEncryption::Disabled => (Vec::new(), TrustedUsers::All),
+        GossipEncryption::Missing | GossipEncryption::Invalid => (Vec::new(), TrustedUsers::RootAndSelf),
     };
     let at_rest = cluster.and_then(|cluster| cluster.value.at_rest.as_ref());
     let settings = quorate_cluster::Settings {
@@ -102,6 +104,7 @@ pub(super) fn high_availability(
         bind,
         advertise,
         keys,
+        trusted_users,
         run_all_on_failover: parse_choice(
             cluster.and_then(|cluster| cluster.value.take_over.as_ref()),
             "take_over",

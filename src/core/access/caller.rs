@@ -1,5 +1,7 @@
 //! The caller of a request.
 
+use std::net::SocketAddr;
+
 use quorate_proto::MemberId;
 
 use crate::access::Identity;
@@ -22,6 +24,12 @@ impl Caller {
         /// Maximum length in characters, to keep run records small.
         const MAX: usize = 160;
         self.to_string().chars().take(MAX).collect()
+    }
+
+    /// Whether the receiving agent limited the caller to the `read` role, because it is another user of that host. Only
+    /// such a caller has both a user ID and a TCP address.
+    pub fn is_local_reader(&self) -> bool {
+        matches!(self.identity, Identity::Socket { .. }) && self.address.parse::<SocketAddr>().is_ok()
     }
 
     /// Returns the caller for an agent's own request.

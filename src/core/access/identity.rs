@@ -10,6 +10,8 @@ use super::token::TokenHash;
 pub const NAMES_MAX: usize = 16;
 /// Maximum length of a certificate name, in bytes. Longer names are ignored.
 pub const NAME_MAX: usize = 256;
+/// Stands for a socket whose owner the kernel did not report. No user can have this ID.
+pub const UNKNOWN_UID: u32 = u32::MAX;
 
 /// A caller's identity. Agents forward the identity, never a role; the agent that serves the request looks up the role.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
@@ -23,9 +25,10 @@ pub enum Identity {
     /// The caller presented a certificate signed by a trusted CA. Contains the common name, if any, and the subject
     /// alternative names.
     Certificate(Vec<String>),
-    /// The caller connected to one of the agent's Unix sockets. The kernel reports the user ID.
+    /// The caller connected to one of the agent's Unix sockets, or is a [local reader](super::Caller::is_local_reader).
+    /// The kernel reports the user ID.
     Socket {
-        /// User ID of the connected process.
+        /// User ID of the connected process, or [`UNKNOWN_UID`].
         uid: u32,
         /// The username, if it can be resolved locally.
         user: Option<String>,
@@ -79,6 +82,7 @@ impl fmt::Display for Identity {
             Self::Certificate(names) => {
                 write!(f, "certificate {}", names.first().map_or("without a name", String::as_str))
             }
+            Self::Socket { uid: UNKNOWN_UID, .. } => f.write_str("an unidentified local user"),
             Self::Socket { uid, user: Some(user), .. } => write!(f, "local user {user} (uid {uid})"),
             Self::Socket { uid, user: None, .. } => write!(f, "local user with uid {uid}"),
             Self::Member => f.write_str("another agent"),

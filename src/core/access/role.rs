@@ -166,6 +166,15 @@ impl ScopedRoles {
         Self { anonymous: vec![ScopedRole::all(Role::Admin)], identity_roles: vec![ScopedRole::all(Role::Admin)] }
     }
 
+    /// Lowers every role to `read`.
+    #[must_use]
+    pub fn read_only(mut self) -> Self {
+        for scoped_role in self.anonymous.iter_mut().chain(&mut self.identity_roles) {
+            scoped_role.role = Role::Read;
+        }
+        self
+    }
+
     /// Returns the permissions granted to the caller's identity.
     pub fn identity_roles(&self) -> &[ScopedRole] {
         &self.identity_roles

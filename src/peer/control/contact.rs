@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_base::socket_owner::TrustedUsers;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::noise::Handshake;
 use quorate_proto::seal::{Key, Ring};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::frames::{AnonymousRequest, Frame, next_frame, write_frame};
 use super::inbound::perform_handshake;
-use super::{CONNECT_TIMEOUT, Control};
+use super::{CONNECT_TIMEOUT, Control, users};
 use crate::api_request::{ApiRequest, ApiResponse};
 
 /// The connection details that a non-agent process needs, including the gossip encryption keys.
@@ -46,6 +46,12 @@ impl Control {
 }
 
 impl ConnectionInfo {
+    /// Derives whom to trust, because the encoding cannot grow: the receiving binary may be of another release.
+    fn trusted_users(&self) -> TrustedUsers {
+        let is_keyless = self.keys.is_empty() && self.agent_addr.ip().to_canonical().is_loopback();
+        if is_keyless { TrustedUsers::RootAndSelf } else { TrustedUsers::All }
+    }
+
     /// Sends a request to the agent at this gossip address, and waits up to `response_timeout` for the response.
     pub async fn request(
         &self,
@@ -59,7 +65,7 @@ impl ConnectionInfo {
         };
         let mut last_error = std::io::ErrorKind::NotFound.into();
         for key in keys {
-            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+            let mut stream = users::connect(to, self.trusted_users()).await?;
             let handshake = Handshake::initiator(&self.cluster_name, key.as_ref()).map_err(std::io::Error::other)?;
             // An agent that does not have this key closes the connection.
             let mut channel = match timeout(CONNECT_TIMEOUT, perform_handshake(&mut stream, handshake)).await? {

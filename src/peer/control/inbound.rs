@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::admission::{Admission, Admissions};
-use super::{CONNECT_TIMEOUT, Control, Frame, Shared};
+use super::{CONNECT_TIMEOUT, Control, Frame, Shared, users};
 
 /// Maximum size of the first frame of a connection, which is a hello or a blob request.
 const FIRST_FRAME_MAX: usize = 256;
@@ -98,6 +98,7 @@ impl Control {
         &self,
         stream: &mut TcpStream,
     ) -> std::io::Result<(Channel, Option<Fingerprint>, Option<Frame>)> {
+        users::check_client(stream, self.shared.trusted_users)?;
         let ring = self.shared.keys.ring();
         let handshake = Handshake::responder_with_keyring(&self.shared.cluster_name, ring.as_ref());
         let (mut channel, fingerprint) = timeout(CONNECT_TIMEOUT, perform_handshake(stream, handshake)).await??;
