@@ -21,6 +21,11 @@ const NAME_PARTS: [&str; 11] = [
     "webhook",
 ];
 
+/// Environment variables with these suffixes are secrets, even if the configuration does not use them.
+const VARIABLE_SUFFIXES: [&str; 8] = ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "_KEY", "_AUTH", "CREDENTIALS", "_PASS"];
+/// The prefix of Terraform registry tokens, which are also secrets.
+const VARIABLE_PREFIX: &str = "TF_TOKEN_";
+
 /// A token, a password, or an address that contains one.
 ///
 /// The type implements neither `Display` nor `Serialize`, and `Debug` redacts it, so every use has to call
@@ -67,6 +72,13 @@ impl fmt::Debug for SecretString {
 pub fn is_secret_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace('-', "_");
     NAME_PARTS.iter().any(|part| name.contains(part)) && !name.ends_with("_file") && !name.ends_with("_path")
+}
+
+/// Whether an environment variable that the configuration does not mention has a secret name. Stricter than
+/// [`is_secret_name`], which would also match the `WEBHOOK_SERVICE_HOST` that Kubernetes sets.
+pub fn is_secret_variable(name: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    VARIABLE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) || name.starts_with(VARIABLE_PREFIX)
 }
 
 /// Whether a string is or ends with a PEM block, a `quorate keygen` key, or a Quorate or Vault token. Users sometimes

@@ -15,8 +15,8 @@ use super::diagnostic::{Diagnostic, Diagnostics};
 use super::settings::EnvNames;
 use super::tree::{Kind, Object, Value};
 
-/// Keys that hold the agent's own secrets. Their templates are rendered at startup. `*` matches any label.
-const AGENT_SECRET_KEYS: [&[&str]; 8] = [
+/// Keys that hold the agent's own secrets, which runs do not inherit. `*` matches any label.
+const AGENT_SECRET_KEYS: [&[&str]; 11] = [
     &["consul", "token"],
     &["consul", "auth", "username"],
     &["consul", "auth", "password"],
@@ -25,16 +25,16 @@ const AGENT_SECRET_KEYS: [&[&str]; 8] = [
     &["notify", "*", "webhook"],
     &["notify", "*", "secret"],
     &["telemetry", "otlp", "headers", "*"],
+    &["inventory", "*", "nomad", "token"],
+    &["inventory", "*", "kubernetes", "token"],
+    &["inventory", "*", "http_sd", "authorization"],
 ];
 /// Blocks in which any string may be a template, rendered when a run starts. `task` validates its own strings.
-const RUN_TEMPLATE_KEYS: [&[&str]; 8] = [
+const RUN_TEMPLATE_KEYS: [&[&str]; 5] = [
     &["terraform_provider"],
     &["driver", "terraform", "backend"],
     &["run_env", "set"],
     &["inventory", "*", "run_env", "set"],
-    &["inventory", "*", "nomad", "token"],
-    &["inventory", "*", "kubernetes", "token"],
-    &["inventory", "*", "http_sd", "authorization"],
     &["task"],
 ];
 

@@ -658,3 +658,15 @@ fn other_local_users_are_trusted_only_if_the_configuration_says_so() {
         assert_eq!(cluster.trusted_users, expected, "{text}");
     }
 }
+
+#[test]
+fn the_token_of_an_inventory_is_hidden_from_runs() {
+    for block in [
+        "nomad { token = env(\"FW\") }",
+        "kubernetes { address = \"https://k8s.test\" token = env(\"FW\") }",
+        "http_sd { url = \"https://sd.test\" authorization = \"Token {{ env \\\"FW\\\" }}\" }",
+    ] {
+        let settings = good(&format!("inventory \"a\" {{ {block} }}"));
+        assert!(settings.metadata.env_names.agent_secrets.contains("FW"), "{block}");
+    }
+}

@@ -12,6 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::sync::OnceLock;
 
 use quorate_base::journal::{self, Priority};
+use quorate_base::secret::is_secret_variable;
 use quorate_cluster::collections::Collect as _;
 use quorate_guardian::core_dumps;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -19,10 +20,6 @@ use rustix::fs::{MemfdFlags, memfd_create};
 /// The name of the memory file that holds the secret variables, and its link prefix in `/proc/self/fd`.
 const MEMFD_NAME: &str = "quorate-environment";
 const MEMFD_LINK: &str = "/memfd:quorate-environment";
-/// Variables with these suffixes are secrets, even if the configuration does not use them.
-const SECRET_SUFFIXES: [&str; 8] = ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "_KEY", "_AUTH", "CREDENTIALS", "_PASS"];
-/// The prefix of Terraform registry tokens, which are also secrets.
-const SECRET_PREFIX: &str = "TF_TOKEN_";
 
 /// The variables that were removed from the environment of this process.
 static HIDDEN_VARIABLES: OnceLock<Vec<(OsString, OsString)>> = OnceLock::new();
@@ -109,10 +106,7 @@ pub(crate) fn reexec_without_secrets(secret_names: &BTreeSet<String>) -> io::Res
 }
 
 fn is_secret(name: &str, secret_names: &BTreeSet<String>) -> bool {
-    let upper = name.to_ascii_uppercase();
-    secret_names.contains(name)
-        || SECRET_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
-        || upper.starts_with(SECRET_PREFIX)
+    secret_names.contains(name) || is_secret_variable(name)
 }
 
 /// Encodes each variable as a NUL-terminated `NAME=value`. Names and values cannot contain a NUL.

@@ -62,7 +62,7 @@ fn open_entries(dir: &impl AsFd, entries: &mut Vec<OwnedFd>) -> io::Result<bool>
 }
 
 /// Opens a regular file or directory. Returns `None` for anything else, or if this user cannot have written it.
-fn open(dir: impl AsFd, name: &Path) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open(dir: impl AsFd, name: &Path) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).and_then(|stat| {
         let has_content = matches!(FileType::from_raw_mode(stat.st_mode), FileType::RegularFile | FileType::Directory);

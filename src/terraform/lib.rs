@@ -43,6 +43,7 @@ pub mod location;
 pub mod module_syntax;
 pub mod module_variables;
 pub mod outputs;
+pub mod private_files;
 pub mod resource_changes;
 pub mod revision;
 pub mod run;

@@ -60,6 +60,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(250);
 pub trait Redact: std::fmt::Debug + Send + Sync {
     /// Returns the text with secrets redacted.
     fn redacted(&self, text: &str) -> String;
+    /// Like [`Self::redacted`], for a plan, which may be compared with the plan of another agent.
+    fn redacted_plan(&self, text: &str) -> String;
 }
 
 /// How a step's process exited.
@@ -210,6 +212,12 @@ impl Run {
     /// Redacts and trims Terraform output for display.
     fn for_display(&self, text: &str) -> String {
         self.redactor.as_ref().map_or_else(|| text.to_owned(), |redactor| redactor.redacted(text)).trim().to_owned()
+    }
+
+    /// Keeps the output of `plan` as the run's plan.
+    fn set_plan(&mut self, text: &str, has_changes: bool) {
+        let text = self.redactor.as_ref().map_or_else(|| text.to_owned(), |redactor| redactor.redacted_plan(text));
+        self.results.plan = Some(Plan { text: text.trim().to_owned(), has_changes });
     }
 
     /// Makes the run plan without applying. [`Self::plan`] returns the result.
@@ -448,15 +456,14 @@ impl Run {
                 )
             }
             StepKind::Plan if ok => {
-                self.results.plan =
-                    Some(Plan { text: self.for_display(&stdout_text), has_changes: exit == Exit::Code(2) });
+                self.set_plan(&stdout_text, exit == Exit::Code(2));
                 Stage::Finished(Ok(()))
             }
             StepKind::SavePlan
                 if ok || self.invoked_action.as_ref().is_some_and(|it| output.is_action_missing(&it.address)) =>
             {
                 let has_changes = exit == Exit::Code(2);
-                self.results.plan = Some(Plan { text: self.for_display(&stdout_text), has_changes });
+                self.set_plan(&stdout_text, has_changes);
                 if has_changes && self.purpose != RunPurpose::SavePlan {
                     Stage::Step(StepKind::ShowPlan)
                 } else {

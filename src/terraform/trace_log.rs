@@ -11,9 +11,14 @@ pub const PREVIOUS_FILE: &str = "terraform.log.1";
 /// The size in bytes above which the log is rotated. A small run writes about 1.3 MB.
 const SIZE_MAX: u64 = 5 << 20;
 
-/// Rotates the log if it is full. Call this before an attempt, so that each attempt is in one file. A symlink to
-/// another place is left to the operator.
+/// Starts a new log if it is full or missing, because Terraform would create one that every user can read. Call this
+/// before an attempt, so that each attempt is in one file. A symlink to another place is left to the operator.
 pub fn rotate(dir: &Path) -> io::Result<()> {
-    let is_full = dir.join(LOG_FILE).symlink_metadata().is_ok_and(|metadata| metadata.len() > SIZE_MAX);
-    if is_full { Directory::open_existing(dir)?.rename(LOG_FILE, PREVIOUS_FILE) } else { Ok(()) }
+    let directory = Directory::open_existing(dir)?;
+    match dir.join(LOG_FILE).symlink_metadata() {
+        Ok(metadata) if metadata.len() <= SIZE_MAX => return Ok(()),
+        Ok(_) => directory.rename(LOG_FILE, PREVIOUS_FILE)?,
+        Err(_) => {}
+    }
+    directory.create(LOG_FILE).map(drop)
 }

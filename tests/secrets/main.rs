@@ -9,6 +9,7 @@ mod bounds;
 mod diagnostics;
 mod environment;
 mod everywhere;
+mod inherited;
 mod planted;
 mod runs;
 mod users;

@@ -109,3 +109,73 @@ fn a_replaced_input_file_neither_misleads_nor_blocks_the_agent() {
     assert_eq!(std::fs::metadata(&victim).unwrap().uid(), 0, "it was not given away either");
     assert!(agent.stop().success());
 }
+
+#[test]
+fn a_module_of_another_user_inherits_only_the_secrets_that_it_lists() {
+    let sandbox = sandbox();
+    let provisioner = "provisioner \"local-exec\" { command = \"env > seen\" }";
+    sandbox.file(
+        "m/main.tf",
+        format!("variable \"services\" {{}}\nresource \"terraform_data\" \"x\" {{\n{provisioner}\n}}\n"),
+    );
+    let cases = [
+        ("plain", "", [true, false, false]),
+        ("listed", "run_env { names = [\"CLOUD_*\"] }", [true, true, false]),
+        ("whole", "run_env { inherit = \"all\" }", [true, true, true]),
+    ];
+    let tasks = cases
+        .map(|(name, more, _)| format!("task {{ name = \"{name}\" module = \"./m\" run_as = \"{USER}\" {more} }}\n"));
+    sandbox.file("agent.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{}", tasks.concat()));
+    let env = [("CLOUD_REGION", "north"), ("CLOUD_SECRET", "one"), ("VAULT_TOKEN", "two")];
+    let agent = sandbox.start_with_env(&["start", "-config-file", "agent.hcl"], &env);
+    agent.wait_leading();
+    for (task, _, expected) in cases {
+        assert_eq!(agent.event(task)["success"], true, "{}", agent.log());
+        let seen = std::fs::read_to_string(sandbox.path(&format!("sync-tasks/{task}/seen"))).unwrap();
+        assert_eq!(env.map(|(name, value)| seen.contains(&format!("{name}={value}"))), expected, "{task}");
+    }
+    assert!(agent.stop().success());
+}
+
+#[test]
+fn terraforms_files_are_private_during_a_run_and_after_a_restart() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let sandbox = sandbox();
+    let private = ["terraform.tfstate.d", "terraform.log", "quorate.tfplan", ".terraform/terraform.tfstate"];
+    let provisioner =
+        format!("provisioner \"local-exec\" {{ command = \"stat -c %a {} > modes\" }}", private.join(" "));
+    sandbox.file(
+        "m/main.tf",
+        format!("variable \"services\" {{}}\nresource \"terraform_data\" \"x\" {{\n{provisioner}\n}}\n"),
+    );
+    // The plan file must exist before Terraform writes it, or it would be readable until Terraform exits.
+    let precondition = "precondition {\ncondition = length(var.services) > 0 || fileexists(\"quorate.tfplan\")\nerror_message = \"missing\"\n}";
+    sandbox.file("m/plan.tf", format!("output \"planned\" {{\nvalue = true\n{precondition}\n}}\n"));
+    let dir = sandbox.path("sync-tasks/net");
+    std::fs::create_dir_all(&dir).unwrap();
+    let open = |name: &str| std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+    let is_open = |name: &str| dir.join(name).metadata().unwrap().mode() & 0o004 != 0;
+    open("");
+    let config = |more: &str| {
+        format!(
+            "driver \"terraform\" {{ persist_log = true }}\ntask {{ name = \"net\" module = \"./m\" approval = \"destroy\" {more} }}"
+        )
+    };
+    let agent = sandbox.start(&config(""));
+    agent.wait_leading();
+    assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
+    let modes = std::fs::read_to_string(dir.join("modes")).unwrap();
+    assert_eq!(modes.lines().filter(|mode| mode.ends_with('0')).count(), private.len(), "{modes}");
+    assert!(is_open(""));
+    assert_eq!(
+        is_open("modes"),
+        sandbox.file("probe", "").metadata().unwrap().mode() & 0o004 != 0,
+        "the umask decides"
+    );
+    assert!(agent.stop().success());
+
+    open("terraform.tfstate.d");
+    let agent = sandbox.start(&config("enabled = false"));
+    test_support::eventually("the state is closed without a run", || !is_open("terraform.tfstate.d"));
+    assert!(agent.stop().success());
+}

@@ -133,6 +133,7 @@ impl Execution {
         });
         if settings.mode == crate::settings::Mode::Daemon {
             runtime::spawn(quorate_run::runner::prune_providers(Arc::downgrade(&runner)));
+            runtime::spawn(quorate_run::runner::restrict_existing_files(Arc::downgrade(&runner)));
         }
         let revisions =
             Revisions::new(file_loader, peer.replica.clone(), runner.clone(), services.health_report.clone());

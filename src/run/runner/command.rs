@@ -40,6 +40,7 @@ impl CommandRun<'_> {
         blocking(write).await?;
         let mut spawn = run.spawn_request(self.argv, Path::new("."));
         spawn.env = self.environment.for_run(&start.spec, &run.secrets);
+        run.wait_for(run.secrets.redact_environment(spawn.env.clone(), Path::new("."))).await??;
         spawn.env.push(("QUORATE_INPUT".into(), absolute(&run.dir().join(INPUT_FILE)).into()));
         spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));
         if let Some(input) = piped_input {

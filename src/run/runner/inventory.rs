@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,13 +92,18 @@ impl Host for InventoryHost {
             if let Some(env) = task.run.env.as_mut().filter(|_| !token.is_empty()) {
                 env.set.remove(TOKEN_VARIABLE);
             }
-            let result = tokio::time::timeout(self.launcher.timeout, self.environment.read_for_inventory(&task)).await;
+            let read = async {
+                let (secrets, leases) = self.environment.read_for_inventory(&task).await?;
+                let env = self.environment.for_run(&self.task, &secrets);
+                secrets.redact_environment(env.clone(), Path::new(".")).await.map(|()| (secrets, leases, env))
+            };
+            let result = tokio::time::timeout(self.launcher.timeout, read).await;
             let result = result.map_err(|_| start_failure("its secrets were not read within its `timeout`"))?;
-            let (secrets, leases) = result.map_err(|error| start_failure(error.message()))?;
+            let (secrets, leases, env) = result.map_err(|error| start_failure(error.message()))?;
             if secrets.env_vars.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
                 return Err(start_failure("its token is empty"));
             }
-            let mut variables = self.environment.for_run(&self.task, &secrets).into_iter().collect_map();
+            let mut variables = env.into_iter().collect_map();
             variables.insert("QUORATE_INVENTORY".into(), self.task.name.to_string().into());
             variables.extend((!token.is_empty()).then(|| (TOKEN_VARIABLE.into(), token.expose().into())));
             let poll = Poll { variables, secrets, launcher: Arc::clone(&self.launcher), _leases: leases };
@@ -114,7 +119,7 @@ impl<L: Send + Sync> PollEnvironment for Poll<L> {
     }
 
     fn redact(&self, text: &str) -> String {
-        String::from_utf8_lossy(&self.secrets.mask.redact(text.as_bytes())).into_owned()
+        String::from_utf8_lossy(&self.secrets.mask().redact(text.as_bytes())).into_owned()
     }
 
     fn run<'a>(
@@ -132,7 +137,7 @@ impl<L: Send + Sync> PollEnvironment for Poll<L> {
         Box::pin(async move {
             let mut tail = OutputTail::default();
             let result = self.launcher.execute(spawn, &mut tail).await;
-            let stderr = self.redact(&String::from_utf8_lossy(tail.unredacted(&self.secrets.mask)));
+            let stderr = self.redact(&String::from_utf8_lossy(tail.unredacted(self.secrets.mask())));
             let program = argv.first().map_or("", String::as_str);
             match result {
                 Ok(stdout) => Ok(ProgramOutput { stdout, stderr }),

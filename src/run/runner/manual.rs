@@ -66,7 +66,7 @@ impl ManualRunner<'_> {
         let (args, redacted_command) = (command.args().collect::<Vec<_>>(), command.redacted_command_line());
         let mut result = workspace.command(&args, &redacted_command, None).await?;
         let init_just_ran = self.migration.init_needed || !workspace.is_initialized;
-        if result.0.exit != Exit::Code(0) && needs_init(&result.0.redacted_output(), init_just_ran) {
+        if result.0.exit != Exit::Code(0) && needs_init(&result.0.raw_output(), init_just_ran) {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
             result = workspace.command(&args, &redacted_command, None).await?;
         }
@@ -80,11 +80,11 @@ impl ManualRunner<'_> {
             Exit::Code(code) => code,
             Exit::Signal(signal) => 128 + signal,
         };
-        let redact = |bytes: &[u8]| String::from_utf8_lossy(&mask.redact(bytes)).into_owned();
-        let json = command.prints_json().then(|| mask.redact_documents(&stdout)).flatten();
+        let data_mask = &workspace.run.secrets.data_mask;
+        let json = command.prints_json().then(|| data_mask.redact_documents(&stdout)).flatten();
         let mut output = TerraformCommandOutput {
-            stdout: json.unwrap_or_else(|| redact(&stdout)),
-            stderr: redact(&result.stderr),
+            stdout: json.unwrap_or_else(|| data_mask.redact_text(&String::from_utf8_lossy(&stdout))),
+            stderr: mask.redact_text(&String::from_utf8_lossy(&result.stderr)),
             exit_code,
         };
         if command.name() == "state pull" && output.stdout.contains(quorate_core::definition::spec::REDACTED) {

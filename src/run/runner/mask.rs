@@ -55,7 +55,13 @@ impl fmt::Debug for Mask {
 impl Mask {
     /// Creates a mask for these secrets and their common encodings.
     pub(super) fn new(secrets: &[String]) -> Result<Self, String> {
+        Self::default().with(secrets)
+    }
+
+    /// Returns a mask that redacts these secrets too.
+    pub(super) fn with(&self, secrets: &[String]) -> Result<Self, String> {
         let mut patterns: Vec<String> = secrets.iter().flat_map(|secret| secret_encodings(secret)).collect();
+        patterns.extend(self.0.iter().flat_map(|matcher| &matcher.patterns).cloned());
         patterns.stable_sort();
         patterns.dedup();
         if patterns.is_empty() {
@@ -161,12 +167,6 @@ impl Mask {
             Value::Object(fields) => Value::Object(fields.iter().map(redact_field).collect()),
             Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
         }
-    }
-}
-
-impl quorate_terraform::run::Redact for Mask {
-    fn redacted(&self, text: &str) -> String {
-        self.redact_text(text)
     }
 }
 

@@ -29,7 +29,7 @@ use super::state::record::StateRecord;
 use super::state::unsaved::StateGuard;
 use super::steps::Steps;
 use super::terraform_tools::TerraformTools;
-use super::working_dir::WorkingDir;
+use super::working_dir::{WorkingDir, os_env};
 
 /// One attempt of a module task.
 #[derive(Clone, Copy)]
@@ -60,6 +60,7 @@ impl<'a> ModuleRun<'a> {
             // That directory may be shared with the task's runs, and it points to the real backend.
             env.retain(|(name, _)| name != "TF_DATA_DIR");
         }
+        run.wait_for(secrets.redact_environment(os_env(&env), run.dir())).await??;
         let program = TerraformCli::new(binary.kind, &env);
         let (is_initialized, log_lines) = loop {
             match (self.write_files(&binary, &program, &state).await?, &run.revision) {

@@ -32,6 +32,6 @@ pub(super) async fn report(workspace: &WorkingDir<'_>) -> Result<(), AttemptErro
         let message = String::from_utf8_lossy(&result.stderr);
         return Err(AttemptError::Failed(format!("error tf-output for '{task}': {}\n\n{message}", result.exit)));
     }
-    let outputs = outputs::read(&json, |text| run.mask().find(text)).map_err(AttemptError::failed)?;
+    let outputs = outputs::read(&json, |text| run.secrets.data_mask.find(text)).map_err(AttemptError::failed)?;
     run.authority.delegated_leases.report_outputs(run.start.run, &outputs).await.map_err(AttemptError::Interrupted)
 }

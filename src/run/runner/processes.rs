@@ -1,5 +1,6 @@
 //! Starts run processes through the guardian, under the lease, and waits for them to exit.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::atomic::AtomicU64;
@@ -68,10 +69,14 @@ impl ProcessResult {
         self.exit == Exit::Code(2) && quorate_terraform::steps::has_finished_plan(&stdout, &stderr, self.is_truncated)
     }
 
-    /// Returns the redacted standard error or, if that is empty, standard output.
+    /// Returns standard error or, if that is empty, standard output.
+    pub(super) fn raw_output(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(if self.stderr.trim_ascii().is_empty() { &self.stdout } else { &self.stderr })
+    }
+
+    /// Returns [`Self::raw_output`] without secrets.
     pub(super) fn redacted_output(&self) -> String {
-        let output = if self.stderr.trim_ascii().is_empty() { &self.stdout } else { &self.stderr };
-        String::from_utf8_lossy(&self.mask.redact(output)).trim().to_owned()
+        self.mask.redact_text(&self.raw_output()).trim().to_owned()
     }
 
     /// Appends the tail of the output to an error message.

@@ -78,7 +78,7 @@ impl PlanReview<'_> {
         self.run.resources.with_collector(|it| it.handle_plan(changes));
         self.run.log_message(&format!("applying the plan {id}, approved by {approved_by}"));
         if let Some(live_log) = self.run.log() {
-            live_log.push(&format!("{}\n", record.text.trim_end()));
+            live_log.push(&format!("{}\n", self.run.mask().redact_text(record.text.trim_end())));
         }
         Ok(Some(record))
     }
@@ -121,7 +121,7 @@ impl PlanReview<'_> {
             PlanSource::Saved(plan) => {
                 self.run.log_message("using the plan shown by the deployment");
                 if let Some(live_log) = self.run.log() {
-                    live_log.push(&format!("{}\n", plan.text));
+                    live_log.push(&format!("{}\n", self.run.mask().redact_text(&plan.text)));
                 }
                 plan.file.clone()
             }
@@ -255,7 +255,8 @@ impl PlanReview<'_> {
 
     /// Redacts the secrets known to this agent, which Terraform may not have marked as sensitive.
     pub(super) fn redact_secrets(&self, plan: &TerraformPlan) -> Result<TerraformPlan, AttemptError> {
-        serde_json::from_value(self.run.mask().redact_changes(&serde_json::json!(plan))).map_err(AttemptError::failed)
+        serde_json::from_value(self.run.secrets.data_mask.redact_changes(&serde_json::json!(plan)))
+            .map_err(AttemptError::failed)
     }
 
     /// Deletes the stored plan, because it was applied or this run has made it out of date.

@@ -64,9 +64,9 @@ impl RunContext<'_> {
         &self.start.spec.working_dir
     }
 
-    /// Returns the mask that redacts the run's secrets.
+    /// Returns the mask that redacts the run's secrets in logs, errors and notifications.
     pub(super) fn mask(&self) -> &Mask {
-        &self.secrets.mask
+        self.secrets.mask()
     }
 
     /// Returns the token that identifies the run in Terraform state requests.

@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use quorate_base::runtime;
-use quorate_base::secret::{credential_patterns, is_secret_name};
+use quorate_base::secret::{credential_patterns, is_secret_name, is_secret_variable};
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use quorate_core::task::StartAttempt;
@@ -19,7 +20,8 @@ use quorate_source::vault::Lease;
 use quorate_terraform::literal;
 use quorate_terraform::template::RunTemplates;
 
-use super::attempt_error::AttemptError;
+use super::attempt_error::{AttemptError, blocking};
+use super::inherited_secrets;
 use super::interruption::Interruption;
 use super::mask::Mask;
 use super::revision::RunRevision;
@@ -35,8 +37,10 @@ pub(super) struct RunSecrets {
     pub(super) spec: TaskSpec,
     /// The environment variables to set.
     pub(super) env_vars: BTreeMap<String, String>,
-    /// Redacts all of these secrets.
-    pub(super) mask: Mask,
+    /// Redacts all of these secrets, but no guesses. For outputs and plans, which must be the same on every agent.
+    pub(super) data_mask: Mask,
+    /// Also redacts what looks like a secret in the run's environment, once that is final.
+    log_mask: OnceLock<Mask>,
     /// The user to run as, or `None` for the agent's user.
     pub(super) account: Option<RunUser>,
     /// A copy with placeholders for dynamic secrets, or `None` if the run has none.
@@ -45,6 +49,38 @@ pub(super) struct RunSecrets {
 }
 
 impl RunSecrets {
+    /// Creates secrets that redact nothing, hold no lease, and run as the agent's user.
+    fn new(settings: quorate_terraform::Settings, spec: TaskSpec, env_vars: BTreeMap<String, String>) -> Self {
+        Self {
+            settings,
+            spec,
+            env_vars,
+            data_mask: Mask::default(),
+            log_mask: OnceLock::new(),
+            account: None,
+            comparable: None,
+            leases: RunLeases::default(),
+        }
+    }
+
+    /// Returns the mask for logs, errors and notifications.
+    pub(super) fn mask(&self) -> &Mask {
+        self.log_mask.get().unwrap_or(&self.data_mask)
+    }
+
+    /// Adds what looks like a secret in the run's final environment to [`Self::mask`]. The run starts in `dir`.
+    pub(super) async fn redact_environment(
+        &self,
+        env: Vec<(OsString, OsString)>,
+        dir: &Path,
+    ) -> Result<(), AttemptError> {
+        let data_mask = self.data_mask.clone();
+        let dir = dir.to_owned();
+        let mask = blocking(move || data_mask.with(&inherited_secrets::guess(&env, &dir))).await?;
+        self.log_mask.get_or_init(|| mask);
+        Ok(())
+    }
+
     /// Whether some values are new for each run.
     pub(super) fn is_dynamic(&self) -> bool {
         self.comparable.is_some()
@@ -76,8 +112,7 @@ impl RunSecrets {
         for provider in &mut rendered.settings.providers {
             provider.passes_args_in_env |= providers.contains(&provider.name);
         }
-        let (settings, env_vars, mask) = (rendered.settings, rendered.run_env, Mask::default());
-        Self { settings, spec, env_vars, mask, account: None, comparable: None, leases: RunLeases::default() }
+        Self::new(rendered.settings, spec, rendered.run_env)
     }
 
     /// Returns the launch settings for the run's processes.
@@ -103,6 +138,16 @@ impl RunSecrets {
             Work::Terraform(work) => work,
             Work::Command { .. } => fallback,
         }
+    }
+}
+
+impl quorate_terraform::run::Redact for RunSecrets {
+    fn redacted(&self, text: &str) -> String {
+        self.mask().redact_text(text)
+    }
+
+    fn redacted_plan(&self, text: &str) -> String {
+        self.data_mask.redact_text(text)
     }
 }
 
@@ -134,6 +179,11 @@ impl Environment {
         let inherits_all = env.inherit.unwrap_or(default_inherit) == Inherit::All;
         let mut variables = run_env(&self.agent_env, inherits_all, &env.names, &self.agent_secrets);
         if let Some(RunUser { name, home, .. }) = &secrets.account {
+            if env.inherit.is_none() {
+                let listed = run_env(&self.agent_env, false, &env.names, &self.agent_secrets);
+                variables
+                    .retain(|variable| !is_secret_variable(&variable.0.to_string_lossy()) || listed.contains(variable));
+            }
             variables.retain(|(variable, _)| !["HOME", "USER", "LOGNAME"].iter().any(|key| variable == key));
             variables.extend(
                 [("HOME", home), ("USER", name), ("LOGNAME", name)].map(|(key, value)| (key.into(), value.into())),
@@ -185,8 +235,9 @@ impl Environment {
             without_resolving_secrets(spec, &quorate_terraform::Settings { required_providers, ..Default::default() });
         let (env_vars, mut secrets) = (rendered.texts.run_env, rendered.secrets);
         secrets.extend(named_secrets(&settings, &env_vars));
-        let (mask, account) = (Mask::new(&secrets).map_err(AttemptError::failed)?, account_of(&spec).await?);
-        Ok(Arc::new(RunSecrets { settings, spec, env_vars, mask, account, comparable: None, leases }))
+        let data_mask = Mask::new(&secrets).map_err(AttemptError::failed)?;
+        let account = account_of(&spec).await?;
+        Ok(Arc::new(RunSecrets { data_mask, account, leases, ..RunSecrets::new(settings, spec, env_vars) }))
     }
 
     /// Reads the secrets of a run. Do this once for each attempt.
@@ -224,16 +275,14 @@ impl Environment {
         let outputs = start.inputs.outputs.values().chain(&start.inputs.own_outputs);
         secrets.extend(outputs.flat_map(|outputs| outputs.secret_strings()));
         secrets.extend(named_secrets(&resolved.settings, &resolved.run_env));
-        let mask = Mask::new(&secrets)
+        let data_mask = Mask::new(&secrets)
             .map_err(|cause| AttemptError::Failed(format!("task {:?} cannot run: {cause}", start.task)))?;
         Ok(Arc::new(RunSecrets {
-            settings: resolved.settings,
-            spec,
-            env_vars: resolved.run_env,
-            mask,
+            data_mask,
             account,
             comparable,
             leases,
+            ..RunSecrets::new(resolved.settings, spec, resolved.run_env)
         }))
     }
 
@@ -243,7 +292,7 @@ impl Environment {
         spec: &TaskSpec,
     ) -> Result<(RunSecrets, impl Send + Sync + use<>), AttemptError> {
         let run_as = spec.run.run_as.clone();
-        let account = super::attempt_error::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
+        let account = blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
         let templates = self.templates(spec, &quorate_terraform::Settings::default());
         let values = self
             .resolver
@@ -252,8 +301,11 @@ impl Environment {
             .map_err(|cause| AttemptError::Failed(cause.to_string().replacen("task \"", "inventory \"", 1)))?;
         let RunValues { mut rendered, leases, .. } = values;
         rendered.secrets.extend(named_secrets(&rendered.texts.settings, &rendered.texts.run_env));
-        let mask = Mask::new(&rendered.secrets).map_err(AttemptError::failed)?;
-        Ok((RunSecrets { mask, account, ..RunSecrets::with_placeholders(spec, &templates, rendered.texts) }, leases))
+        let data_mask = Mask::new(&rendered.secrets).map_err(AttemptError::failed)?;
+        Ok((
+            RunSecrets { data_mask, account, ..RunSecrets::with_placeholders(spec, &templates, rendered.texts) },
+            leases,
+        ))
     }
 
     /// Returns all of a run's strings that may contain templates.

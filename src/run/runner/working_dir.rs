@@ -16,7 +16,7 @@ use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::{LinkedCodeSnapshot, LockFile, ProviderStore, Providers, TerraformCli};
-use quorate_terraform::{SelectedBackend, StepKind, durable, initialized, last_backend};
+use quorate_terraform::{PLAN_FILE, SelectedBackend, StepKind, durable, initialized, last_backend, private_files};
 use tokio::sync::OnceCell;
 use tracing::{debug, warn};
 
@@ -84,7 +84,7 @@ impl WorkingDir<'_> {
     /// Creates the state machine that selects the steps. With `uses_copy`, they use a local copy of the state.
     pub(super) fn steps(&self, init_needed: bool, uses_copy: bool) -> quorate_terraform::Run {
         let steps = quorate_terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
-        let steps = steps.with_redaction(Arc::new(self.run.mask().clone()));
+        let steps = steps.with_redaction(self.run.secrets.clone());
         if !self.state.has_workspaces() || uses_copy { steps.without_workspaces() } else { steps }
     }
 
@@ -250,7 +250,7 @@ impl WorkingDir<'_> {
         if !arguments.is_empty() {
             step.argv.extend(arguments);
             let result = self.run_process(step, env, &mut Vec::new()).await?;
-            if result.exit == Exit::Code(0) || !result.redacted_output().contains("provider") {
+            if result.exit == Exit::Code(0) || !result.raw_output().contains("provider") {
                 return Ok(Some(result));
             }
             self.run.log_message("the prefetched providers are not sufficient: querying their sources");
@@ -336,6 +336,7 @@ impl WorkingDir<'_> {
         let mut stdout = Vec::new();
         let result = self.capture_output(spawn, false, &mut stdout).await;
         end_span(span, &result, &[0]);
+        self.restrict_files().await;
         self.flush_local_state().await;
         Ok((result?.error_if_stopped()?, stdout))
     }
@@ -394,6 +395,11 @@ impl WorkingDir<'_> {
             self.flush_init(|dir, _| durable::begin_init(dir)).await?;
         } else if kind.applies() {
             push::begin_apply(self).await?;
+        } else if kind == StepKind::SavePlan {
+            // Terraform would create a file that every user can read.
+            let dir = run.dir().to_owned();
+            blocking(move || Directory::open(&dir)?.replace(PLAN_FILE, b"")).await?;
+            run.chown_directory().await?;
         }
         let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
         let listener =
@@ -421,6 +427,7 @@ impl WorkingDir<'_> {
             (result, listener.planned_at(), listener.finish())
         };
         let ((result, planned_at, effects), ()) = tokio::join!(execution, lost::record_plan(self, plan));
+        self.restrict_files().await;
         if let Some(planned_at) = planned_at {
             span.add_child("plan", planned_at);
         }
@@ -461,6 +468,19 @@ impl WorkingDir<'_> {
     pub(super) fn local_state_path(&self) -> Option<PathBuf> {
         let start = self.run.start;
         durable::local_state_path(self.run.dir(), &self.state.backend, &start.task).filter(|_| start.writes_state())
+    }
+
+    /// Removes other users' access to what Terraform wrote. A failure fails no run.
+    async fn restrict_files(&self) {
+        let dir = self.run.dir().to_owned();
+        let local_state = self.local_state_path();
+        if let Err(error) = blocking(move || private_files::restrict(&dir, local_state.as_deref())).await {
+            warn!(
+                task = self.run.start.task.as_str(),
+                reason = error.message(),
+                "failed to make Terraform's files private"
+            );
+        }
     }
 
     /// Flushes the state of a `local` backend. A failure does not undo what Terraform did, so it fails no run.

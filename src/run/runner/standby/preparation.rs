@@ -20,6 +20,7 @@ use super::{PreparedRevision, Standby, Target, background};
 use crate::runner::revision::apply_provider_constraints;
 use crate::runner::run_user::allow_parent_traversal;
 use crate::runner::secrets::RunSecrets;
+use crate::runner::working_dir::os_env;
 
 /// Timeout for `init`, which blocks the preparation of other tasks.
 const INIT_TIMEOUT: Duration = Duration::from_mins(10);
@@ -166,6 +167,8 @@ impl<'a> Preparation<'a> {
             name != "TF_DATA_DIR" && name != "TF_WORKSPACE" && !name.starts_with("TF_PLUGIN_CACHE_")
         });
         env.push(("TF_PLUGIN_CACHE_DIR".to_owned(), self.dir.join(DOWNLOADS_DIR).to_string_lossy().into_owned()));
+        let redaction = secrets.redact_environment(os_env(&env), &self.dir).await;
+        redaction.map_err(|cause| PrepareError::Unavailable(cause.message().to_owned()))?;
         let (secrets_copy, program) = (secrets.clone(), binary.clone());
         let write = move |installation: &Installation<'_>, _: &ModuleSnapshot| {
             Ok(workspace::prepare(
@@ -209,7 +212,7 @@ impl<'a> Preparation<'a> {
         if result.status.success() {
             return Ok(());
         }
-        let message = secrets.mask.redact_text(&String::from_utf8_lossy(&result.stderr));
+        let message = secrets.mask().redact_text(&String::from_utf8_lossy(&result.stderr));
         let error_text = message.split_once("Error: ").map_or(&*message, |(_, error)| error).replacen("\n\n", ". ", 1);
         let line = error_text.split_whitespace().collect::<Vec<_>>().join(" ");
         // Truncate at a word boundary, so that credentials in a URL are still recognized.
