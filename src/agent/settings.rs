@@ -35,8 +35,8 @@ pub trait TaskObjects: std::fmt::Debug + Send + Sync {
     fn parse(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask>;
     /// Returns the task object of a definition, with the defaults filled in.
     fn to_json(&self, spec: &TaskSpec) -> serde_json::Value;
-    /// Returns the task object of a definition as a `task` block.
-    fn to_hcl(&self, spec: &TaskSpec) -> String;
+    /// Returns a task object as a `task` block.
+    fn to_hcl(&self, object: serde_json::Value) -> String;
     /// Returns what `config check` warns about on this agent, except what the CLI finds in a task file. Reads from disk.
     fn check(&self, task: &TaskToCheck) -> Vec<String>;
     /// Returns the warnings that are shown with a task's status.

@@ -55,8 +55,8 @@ impl TaskObjects for TaskObjectCodec {
         to_object(spec, &self.settings().api.object_context)
     }
 
-    fn to_hcl(&self, spec: &TaskSpec) -> String {
-        to_hcl(self.to_json(spec))
+    fn to_hcl(&self, object: Value) -> String {
+        to_hcl(object)
     }
 
     fn check(&self, task: &TaskToCheck) -> Vec<String> {

@@ -47,6 +47,7 @@ pub mod private_files;
 pub mod resource_changes;
 pub mod revision;
 pub mod run;
+pub mod sensitive;
 pub mod settings;
 pub mod state_lock;
 pub mod steps;

@@ -17,8 +17,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::directory::{Directory, DirectoryError};
-use super::hcl::reader::{self, Content, Item};
 use super::hcl::{Body, DEPTH_MAX, Expr, quoted};
+use super::sensitive::declarations;
 use super::{Binary, initialized};
 
 /// The generated file.
@@ -61,7 +61,7 @@ pub fn export(dir: &Path, data_dir: Option<&str>, task: &str, binary: &Binary) -
     // If the declarations cannot be read, all outputs are treated as secret.
     let declared = initialized::module_files(dir, data_dir, task)
         .ok()
-        .and_then(|files| declared_outputs(&files))
+        .and_then(|files| declarations("output", &files))
         .unwrap_or_default();
     Directory::open(dir)?.replace(FILE, file(task, &declared, binary).to_text().as_bytes()).map(drop)
 }
@@ -125,44 +125,6 @@ fn file(task: &str, declared: &BTreeMap<String, bool>, binary: &Binary) -> Body 
     body
 }
 
-/// Returns the declared outputs and whether each is sensitive, or `None` if a file cannot be parsed.
-fn declared_outputs(files: &[(Vec<u8>, Vec<u8>)]) -> Option<BTreeMap<String, bool>> {
-    let mut declared = BTreeMap::new();
-    for (name, content) in files.iter().filter(|(name, _)| !name.starts_with(b".")) {
-        let outputs: Vec<(String, bool)> = if name.ends_with(b".json") {
-            from_json(&serde_json::from_slice(content).ok()?)
-        } else {
-            reader::parse_file(str::from_utf8(content).ok()?).ok()?.into_iter().filter_map(from_hcl).collect()
-        };
-        // An override file may redeclare an output.
-        for (name, is_sensitive) in outputs {
-            *declared.entry(name).or_default() |= is_sensitive;
-        }
-    }
-    Some(declared)
-}
-
-fn from_hcl(item: Item) -> Option<(String, bool)> {
-    let ("output", Content::Block(labels, body)) = (item.name.as_str(), item.content) else { return None };
-    let is_false = |it: &Item| matches!(&it.content, Content::Attribute(it) if it.value == Some(Value::Bool(false)));
-    Some((labels.into_iter().next()?, body.iter().any(|it| it.name == "sensitive" && !is_false(it))))
-}
-
-fn from_json(file: &Value) -> Vec<(String, bool)> {
-    /// Each level of a block may be a list of objects.
-    fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-        value
-            .as_array()
-            .map_or(std::slice::from_ref(value), Vec::as_slice)
-            .iter()
-            .filter_map(Value::as_object)
-            .flatten()
-    }
-    let outputs = fields(file).filter(|(kind, _)| *kind == "output").flat_map(|(_, blocks)| fields(blocks));
-    let is_sensitive = |body| fields(body).any(|(key, value)| key == "sensitive" && *value != false);
-    outputs.map(|(name, body)| (name.clone(), is_sensitive(body))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -175,9 +137,9 @@ mod tests {
             ("a.tf", "output \"a\" { value = 1 }\noutput \"b\" {\n value = 1\n sensitive = false\n}\n"),
             ("override.tf.json", r#"{"output": [{"a": {"sensitive": true}}, {"c": {"value": 1}}]}"#),
         ];
-        let found = declared_outputs(&files.map(|(name, text)| (name.into(), text.into())));
+        let found = declarations("output", &files.map(|(name, text)| (name.into(), text.into())));
         assert_eq!(json!(found), json!({"a": true, "b": false, "c": false}));
-        assert_eq!(declared_outputs(&[("a.tf".into(), "output {".into())]), None);
+        assert_eq!(declarations("output", &[("a.tf".into(), "output {".into())]), None);
     }
 
     #[test]

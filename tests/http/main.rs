@@ -201,8 +201,8 @@ impl TaskObjects for Objects {
         json!({"name": spec.name})
     }
 
-    fn to_hcl(&self, spec: &TaskSpec) -> String {
-        format!("task {{ name = \"{}\" }}", spec.name)
+    fn to_hcl(&self, object: serde_json::Value) -> String {
+        format!("task {{ name = {} }}", object["name"])
     }
 
     fn check(&self, _: &TaskToCheck) -> Vec<String> {

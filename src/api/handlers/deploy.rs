@@ -207,7 +207,7 @@ async fn deployment_response(
             Some(from) if !deployment.is_new() && !deployment.outcome.is_stored() => from.number,
             _ => new_revision.number,
         },
-        changes: old_revision.as_ref().map(|from| history::changes(context, from, new_revision)).unwrap_or_default(),
+        changes: history::changes(context, old_revision.as_ref(), new_revision).await,
         changes_present: plan.as_ref().map(|plan| plan.changes_present),
         plan: plan.as_ref().map(|plan| plan.text.clone()),
         deployed: deployment.outcome.is_stored(),

@@ -2,18 +2,22 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use chrono::DateTime;
+use quorate_agent::handle::{Handle, Message};
+use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::Role;
 use quorate_core::registry::{RevisionOutcome, TaskRevision};
+use quorate_terraform::sensitive::{hide_variables, packed_variables};
 use serde_json::Value;
 
 use super::call::{Call, LeaderContext};
-use super::diff;
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
+use super::{diff, tasks};
 use crate::bodies::{DefinitionChange, ListedRevision, RevisionStatus, TaskHistory};
 
 /// Keys with a path, which may differ between two machines without being a change.
@@ -47,7 +51,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
             by: revision.author.clone(),
             at: rfc3339(DateTime::from_timestamp(revision.created_at, 0).unwrap_or_default()),
             cause: revision.cause.as_str().to_owned(),
-            changes: previous.map(|previous| changes(context, previous, revision)).unwrap_or_default(),
+            changes: changes(context, previous, revision).await,
             error: revision.last_rejection().map(|rejection| rejection.reason.clone()),
             message: revision.message.clone(),
             commit: revision.commit.clone(),
@@ -58,14 +62,36 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     Ok(json(StatusCode::OK, &TaskHistory { request_id: call.id(), task: name.to_string(), revisions }))
 }
 
-/// Returns the differences between two revisions, with values as they appear in the API's task object.
-pub(super) fn changes(context: &LeaderContext<'_>, from: &TaskRevision, to: &TaskRevision) -> Vec<DefinitionChange> {
-    // A variable that has become sensitive may still have the value that the earlier revision shows.
-    let mut old_spec = from.spec.clone();
-    old_spec.run.sensitive.extend(to.spec.run.sensitive.iter().cloned());
-    let mut old_object = context.handle.task_objects.to_json(&old_spec);
-    old_object["sensitive_variables"] = from.spec.run.sensitive.iter().cloned().collect();
-    describe_changes(&to.changes_from(from), &old_object, &context.handle.task_objects.to_json(&to.spec))
+/// Returns the differences between two revisions, with values as they appear in the API's task object. A variable that
+/// is sensitive in either revision is hidden in both, because it may have kept its value.
+pub(super) async fn changes(
+    context: &LeaderContext<'_>,
+    from: Option<&Arc<TaskRevision>>,
+    to: &Arc<TaskRevision>,
+) -> Vec<DefinitionChange> {
+    let Some(from) = from else { return Vec::new() };
+    let mut objects = [from, to].map(|revision| tasks::visible_object(context, &revision.spec));
+    for revision in [from, to] {
+        // Modules are read only while there is a value to hide.
+        if objects[0]["variables"] != objects[1]["variables"] {
+            let sensitive = sensitive_variables(context.handle, revision).await;
+            for object in &mut objects {
+                hide_variables(object, |name| sensitive.as_ref().is_none_or(|sensitive| sensitive.contains(name)));
+            }
+        }
+    }
+    describe_changes(&to.changes_from(from), &objects[0], &objects[1])
+}
+
+/// Returns the variables that a revision's task or module declares sensitive, or `None` if the module cannot be read.
+async fn sensitive_variables(handle: &Handle, revision: &Arc<TaskRevision>) -> Option<BTreeSet<String>> {
+    let mut names = revision.spec.run.sensitive.clone();
+    if revision.spec.module().is_some() {
+        let mut content = handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await.ok()?;
+        let archive = content.packages.remove(revision.spec.name.as_str())?;
+        names.extend(runtime::spawn_blocking(move || packed_variables(&archive)).await.ok()??);
+    }
+    Some(names)
 }
 
 /// Describes the changes. `names` lists every difference, including files and keys missing from the objects.

@@ -5,6 +5,7 @@ use quorate_agent::handle::{AgentRequestError, ApiResponse, Plan, Request, RunMo
 use quorate_base::runtime;
 use quorate_core::access::{RequiredPermission, Role, Scope};
 use quorate_core::definition::TaskSpec;
+use quorate_terraform::sensitive::hide_variables;
 use serde_json::Value;
 
 use super::call::{Call, LeaderContext};
@@ -16,7 +17,7 @@ use crate::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksRespon
 
 /// `GET /v1/tasks`.
 pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
-    let tasks = context.tasks.specs.iter().map(|spec| TaskObject(context.handle.task_objects.to_json(spec))).collect();
+    let tasks = context.tasks.specs.iter().map(|spec| TaskObject(visible_object(context, spec))).collect();
     json(StatusCode::OK, &TasksResponse { request_id: call.id(), tasks })
 }
 
@@ -24,9 +25,18 @@ pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse 
 pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
     let spec = context.tasks.specs.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
-    let task = TaskObject(context.handle.task_objects.to_json(spec));
-    let hcl = call.flag("hcl")?.then(|| context.handle.task_objects.to_hcl(spec));
+    let task = TaskObject(visible_object(context, spec));
+    let hcl = call.flag("hcl")?.then(|| context.handle.task_objects.to_hcl(task.0.clone()));
     Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, hcl, run: None, warnings: Vec::new() }))
+}
+
+/// Returns a task's object as the caller may see it. Only the `admin` role gets the values of variables.
+pub(super) fn visible_object(context: &LeaderContext<'_>, spec: &TaskSpec) -> Value {
+    let mut object = context.handle.task_objects.to_json(spec);
+    if !context.roles.allows_task(Role::Admin, &spec.name) {
+        hide_variables(&mut object, |_| true);
+    }
+    object
 }
 
 /// `POST /v1/tasks[?run=now|inspect]`.

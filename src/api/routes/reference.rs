@@ -21,7 +21,7 @@ Every agent serves `/openapi.json`, which describes all bodies ([`src/api/openap
 
 This page is generated from the code.
 
-- **Role**: the role required when an [`access`](configuration.md#access) block is configured. List endpoints only return the tasks that the caller may see.
+- **Role**: the [role](access.md#roles) that the caller needs. List endpoints only return the tasks that the caller may see, and only `admin` gets the values of variables.
   - *for the task*: the role must cover the task in the path.
   - *for all tasks*: the role must not be restricted to specific tasks.
   - *authenticated*: the anonymous permissions from `default` are not enough.

@@ -6,8 +6,7 @@ use clap::Args;
 use quorate_api::bodies::ErrorCode;
 use quorate_api::endpoints::CREATE_TASK;
 use quorate_config::{TaskFile, task_file};
-use quorate_core::definition::spec::REDACTED;
-use quorate_terraform::template::is_template;
+use quorate_terraform::sensitive::hide_variables;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -83,10 +82,12 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let plan_failure = |error| to_failure("generate plan for", &error);
     let response = client.send(CREATE_TASK.with("run", "inspect"), &request).map_err(plan_failure)?;
     let inspection: InspectResponse = client.deserialize(&response).map_err(plan_failure)?;
+    let mut payload = request.clone();
+    hide_variables(&mut payload["task"], |_| true);
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
         clean(&inspection.request_id),
-        indented(&pretty(&json!({"task": without_secrets(task.clone())}))),
+        indented(&pretty(&payload)),
         indented(&inspection.run.plan)
     ))?;
     warnings::print_after_plan(&name, upload_warning.as_deref(), &response);
@@ -126,15 +127,4 @@ pub(super) fn read_task_file(file: &Path) -> Result<TaskFile, Failure> {
         .map_err(|reason| Failure::with_exit(Exit::Config, format!("unable to read task file\n{reason}")))?;
     warnings::print_from_file(&task);
     Ok(task)
-}
-
-/// Redacts sensitive variables for display. Templates are shown, because they only reference a secret.
-fn without_secrets(mut task: Value) -> Value {
-    let sensitive = task["sensitive_variables"].as_array().cloned().unwrap_or_default();
-    for name in sensitive.iter().filter_map(Value::as_str) {
-        if let Some(value) = task["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template)) {
-            *value = REDACTED.into();
-        }
-    }
-    task
 }

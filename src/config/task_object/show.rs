@@ -4,10 +4,10 @@ use quorate_core::definition::address::redact_credentials;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::duration;
 use quorate_core::definition::spec::{
-    Approval, Buffer, Condition, Drift, Guards, ModuleInput, Park, REDACTED, Retry, RetryLater, ReviewSettings,
-    RunOptions, Services, TaskSpec, TerraformWork, Work,
+    Approval, Buffer, Condition, Drift, Guards, ModuleInput, Park, Retry, RetryLater, ReviewSettings, RunOptions,
+    Services, TaskSpec, TerraformWork, Work,
 };
-use quorate_terraform::template::is_template_variable;
+use quorate_terraform::sensitive::hide_variables;
 use serde_json::{Map, Value, json};
 
 use crate::object_context::ObjectContext;
@@ -24,13 +24,7 @@ pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
     if let Some(module) = spec.module() {
         object["module"] = redact_credentials(module).into();
     }
-    for name in &spec.run.sensitive {
-        if let Some(value) =
-            object["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template_variable))
-        {
-            *value = REDACTED.into();
-        }
-    }
+    hide_variables(&mut object, |name| spec.run.sensitive.contains(name));
     object
 }
 

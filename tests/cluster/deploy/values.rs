@@ -191,3 +191,43 @@ fn a_const_variable_selects_a_nested_module() {
     bench.ok("task rollback -auto-approve t");
     assert_eq!(bench.device(), "east");
 }
+
+#[test]
+fn no_change_shows_a_variable_that_either_module_declares_sensitive() {
+    let variables = |is_sensitive: bool| format!("variable \"psk\" {{ sensitive = {is_sensitive} }}\n");
+    let bench = Bench::start(MODULE, "");
+    let write = |number: u8, is_sensitive| {
+        bench.sandbox.file("m/psk.tf", variables(is_sensitive));
+        let variables = format!("variables = {{ value = \"plain-{number}\", psk = \"planted-{number}\" }}");
+        bench.sandbox.file("t.hcl", format!("task {{ name = \"t\" module = \"./m\" {variables} }}"));
+    };
+    write(1, false);
+    let created = stdout(&bench.ok("task create -auto-approve -task-file t.hcl"));
+    assert!(created.contains("\"psk\": \"(sensitive value)\"") && !created.contains("planted"), "{created}");
+    let mut outputs = Vec::new();
+    for (number, is_sensitive) in [(2, true), (3, false)] {
+        write(number, is_sensitive);
+        outputs.push(bench.ok("task deploy -auto-approve -task-file t.hcl"));
+    }
+    outputs
+        .extend(["task rollback -auto-approve t", "task history t", "task history -json t"].map(|line| bench.ok(line)));
+    for text in outputs.iter().map(stdout) {
+        assert!(text.contains("variables.psk") && text.contains("plain-2") && !text.contains("planted"), "{text}");
+    }
+    assert!(bench.agent.json("/v1/tasks/t").to_string().contains("planted-2"), "an administrator reads it back");
+}
+
+#[test]
+fn only_an_administrator_gets_the_values_of_variables() {
+    let bench = Bench::start(MODULE, "access { default = \"read\" }");
+    let socket = format!("-http-addr=unix://{}", bench.sandbox.path("quorate-data/admin.sock").display());
+    for value in ["planted-1", "planted-2"] {
+        bench.sandbox.file("t.hcl", task(value, ""));
+        bench.ok(&format!("task deploy {socket} -auto-approve -task-file t.hcl"));
+    }
+    assert!(stdout(&bench.ok(&format!("task history {socket} t"))).contains("planted-1"));
+    for path in ["/v1/tasks", "/v1/tasks/t?hcl=true", "/v1/tasks/t/history?diff=true"] {
+        let body = bench.agent.json(path).to_string();
+        assert!(body.contains("variables") && !body.contains("planted"), "{path}: {body}");
+    }
+}
