@@ -55,5 +55,5 @@ pub use self::providers::{ProviderStore, Providers, remove_all};
 pub(crate) use self::scan::installed_configuration;
 pub use self::scan::installed_modules_trigger_actions;
 pub use self::sources::{LocalModules, VariableFiles, WriteGuard};
-pub use self::unused::have_same_code;
+pub use self::unused::{have_same_code, unused_private_files};
 pub use self::upload::{ModuleUpload, packed_configuration};

@@ -164,7 +164,7 @@ impl Files {
     /// Finds the unused files among the tracked files and these additional `paths`, which need not exist.
     pub(super) fn find_unused(&self, tree: &Tree, mut paths: BTreeSet<String>) -> BTreeSet<String> {
         paths.extend(self.versions().map(|(entry, _)| entry.name().into_owned()));
-        unused::find(&paths, &self.uses, |path| tree.read_text(path.as_bytes()).ok())
+        unused::find(&paths, &BTreeSet::new(), &self.uses, |path| tree.read_text(path.as_bytes()).ok())
     }
 
     pub(super) fn listing(&self) -> FileHashes {

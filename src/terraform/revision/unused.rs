@@ -1,12 +1,15 @@
-//! Finds the documents, backups and dotfiles that a module does not use. Changing one does not override a rollback.
+//! Finds the files that a module does not use. Changing such a document, backup or dotfile does not override a rollback,
+//! and such a private key is not uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 use std::sync::LazyLock;
 
 use quorate_cluster::collections::Collect as _;
 use regex::Regex;
 
+use super::ignore;
 use super::pack::{self, Item, ModuleArchive};
 use super::selection::{PathUses, Role, split};
 use super::tree::Kind;
@@ -14,9 +17,10 @@ use crate::initialized::is_configuration;
 
 /// Returns the unused files among the `paths` of a package. `read_text` reads a file.
 ///
-/// A backup or dotfile is used if a used file contains its name, as when a script loads `.env`.
+/// A backup, a dotfile or one of the `suspects` is used if a used file contains its name, as when a script loads `.env`.
 pub(super) fn find(
     paths: &BTreeSet<String>,
+    suspects: &BTreeSet<String>,
     uses: &PathUses,
     read_text: impl Fn(&str) -> Option<String>,
 ) -> BTreeSet<String> {
@@ -26,12 +30,21 @@ pub(super) fn find(
     let may_hold_module =
         |name: &str| !modules.contains("") && modules.iter().any(|dir| dir.split('/').any(|it| it == name));
     let mut documents = BTreeSet::new();
-    let mut candidates: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    let mut candidates: BTreeMap<Vec<String>, Vec<&String>> = BTreeMap::new();
     let mut pending = Vec::new();
     for path in paths {
-        match path.split('/').find(|name| is_auxiliary_file(name) && !may_hold_module(name)) {
+        let names = if suspects.contains(path) {
+            Some(names_of(path))
+        } else {
+            path.split('/')
+                .find(|name| is_auxiliary_file(name) && !may_hold_module(name))
+                .map(|name| vec![name.to_owned()])
+        };
+        match names {
             _ if uses.is_unread_document(path) => drop(documents.insert(path)),
-            Some(name) if !uses.reads(path) && !uses.references(path) => candidates.entry(name).or_default().push(path),
+            Some(names) if !uses.reads(path) && !uses.references(path) => {
+                candidates.entry(names).or_default().push(path);
+            }
             _ => pending.push(path),
         }
     }
@@ -39,9 +52,43 @@ pub(super) fn find(
         && let Some(path) = pending.pop()
     {
         let text = read_text(path).unwrap_or_default();
-        pending.extend(candidates.extract_if(.., |name, _| mentions(&text, name)).flat_map(|(_, paths)| paths));
+        let mentioned = candidates.extract_if(.., |names, _| names.iter().any(|name| mentions(&text, name)));
+        pending.extend(mentioned.flat_map(|(_, paths)| paths));
     }
     documents.into_iter().chain(candidates.into_values().flatten()).cloned().collect_set()
+}
+
+/// Returns how a script can name a file: `keys/a.pem` as `a.pem`, as `*.pem`, or with all others in `keys/`.
+fn names_of(path: &str) -> Vec<String> {
+    let (dir, name) = split(path);
+    let dirs = dir.split_terminator('/').map(|dir| format!("{dir}/"));
+    dirs.chain([name.to_owned()]).chain(name.rfind('.').map(|dot| format!("*{}", &name[dot..]))).collect()
+}
+
+/// Returns those of the `suspects` in a packed module that only their owner can read, and that the module neither uses
+/// nor names. Terraform's own files are exempt.
+pub fn unused_private_files(archive_bytes: &[u8], suspects: &[String]) -> io::Result<Vec<String>> {
+    let mut items = archive_items(archive_bytes)?;
+    let is_owner_only = |path: &Path| items.get(&*path.to_string_lossy()).is_some_and(|item| item.mode & 0o044 == 0);
+    let is_terraform_file =
+        |path: &str| is_configuration(path) || [".terraform.lock.hcl", ignore::FILE].contains(&split(path).1);
+    let is_private = |path: &&String| !is_terraform_file(path) && Path::new(path).ancestors().any(is_owner_only);
+    let private = suspects.iter().filter(is_private).cloned().collect_set();
+    items.retain(|_, item| item.kind != Kind::Directory);
+    Ok(find_in_archive(&items, &private).intersection(&private).cloned().collect())
+}
+
+fn archive_items(archive_bytes: &[u8]) -> io::Result<BTreeMap<String, Item>> {
+    let items = ModuleArchive::read(archive_bytes)?.items.into_iter();
+    Ok(items.map(|item| (String::from_utf8_lossy(&item.path).into_owned(), item)).collect_map())
+}
+
+/// Like [`find`], for the files of a packed module.
+fn find_in_archive(files: &BTreeMap<String, Item>, suspects: &BTreeSet<String>) -> BTreeSet<String> {
+    let read_text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
+    let configuration = files.keys().filter(|path| is_configuration(path));
+    let uses = PathUses::from_configuration(configuration.map(|path| (path.clone(), read_text(path))));
+    find(&files.keys().cloned().collect_set(), suspects, &uses, read_text)
 }
 
 /// Whether two packed modules differ only in unused files, or in the umask of their checkouts.
@@ -51,14 +98,9 @@ pub fn have_same_code(first: &[u8], second: &[u8]) -> io::Result<bool> {
 
 /// The type and the content hash of each file that a packed module uses, by path.
 fn archive_code_hashes(archive_bytes: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::Hash)>> {
-    let items = ModuleArchive::read(archive_bytes)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
-    let mut files: BTreeMap<String, Item> =
-        items.map(|it| (String::from_utf8_lossy(&it.path).into_owned(), it)).collect_map();
-    files.retain(|path, _| PathUses::default().role(path) != Role::Incidental);
-    let read_text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
-    let configuration = files.keys().filter(|path| is_configuration(path));
-    let uses = PathUses::from_configuration(configuration.map(|path| (path.clone(), read_text(path))));
-    let unused = find(&files.keys().cloned().collect_set(), &uses, read_text);
+    let mut files = archive_items(archive_bytes)?;
+    files.retain(|path, item| item.kind != Kind::Directory && PathUses::default().role(path) != Role::Incidental);
+    let unused = find_in_archive(&files, &BTreeSet::new());
     let describe = |(path, item): (String, Item)| {
         // Programs such as `ssh` check that only the owner can read a key.
         let is_private = item.mode & 0o044 == 0 && !is_configuration(&path);
@@ -143,5 +185,31 @@ mod tests {
             }
         }
         assert!(!is_code("", ".history/main.tf"));
+    }
+
+    #[test]
+    fn an_owner_only_suspect_is_reported_unless_the_module_uses_or_names_it() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let package = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str, mode| {
+            let path = package.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        };
+        write("main.tf", MAIN, 0o644);
+        write("push.sh", "ssh -i deploy_key; cat hosts/* *.crt files/motd; . ./.env", 0o600);
+        write("README.md", "Create id_ed25519 first", 0o644);
+        write(".gitignore", "id_ed25519\n*.pem", 0o644);
+        let unused = [".netrc", "closed/key", "files/tls.pem", "id_ed25519"];
+        let used = [".banner", ".env", "acl/key", "deploy_key", "hosts/a/key", "tls.crt"];
+        let exempt = [".terraform.lock.hcl", "local_override.tf", "readable.key"];
+        let suspects: Vec<String> = unused.iter().chain(&used).chain(&exempt).map(ToString::to_string).collect();
+        for name in suspects.iter().map(String::as_str).chain(["tracked.key"]) {
+            write(name, "", if ["readable.key", "closed/key"].contains(&name) { 0o644 } else { 0o600 });
+        }
+        fs::set_permissions(package.path().join("closed"), fs::Permissions::from_mode(0o700)).unwrap();
+        let sent = ModuleUpload::pack(package.path().to_str().unwrap(), package.path(), &[]).unwrap();
+        assert_eq!(unused_private_files(&sent.archive, &suspects).unwrap(), unused);
     }
 }

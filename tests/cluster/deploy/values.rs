@@ -231,3 +231,25 @@ fn only_an_administrator_gets_the_values_of_variables() {
         assert!(body.contains("variables") && !body.contains("planted"), "{path}: {body}");
     }
 }
+
+#[test]
+fn a_private_key_that_git_ignores_is_not_uploaded() {
+    let bench = Bench::start(MODULE, "");
+    let key = bench.sandbox.file("m/id_ed25519", "key");
+    fs::set_permissions(key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    bench.sandbox.file(".gitignore", "id_*");
+    test_support::net::run("git", &["init", "-q", bench.sandbox.path("").to_str().unwrap()]);
+    bench.sandbox.file("tasks/t.hcl", task("one", ""));
+    for source in ["-task-file tasks/t.hcl", "-task-dir tasks"] {
+        let refused = bench.run(&format!("task deploy -auto-approve {source}"));
+        let said = stderr(&refused);
+        assert!(
+            !refused.status.success() && said.contains("id_ed25519") && said.contains(".terraformignore"),
+            "{said}"
+        );
+    }
+    assert_eq!(bench.device(), "");
+    bench.sandbox.file("m/.terraformignore", "id_*");
+    assert!(!stdout(&bench.deploy("one", "")).contains("id_ed25519"));
+    assert_eq!(bench.device(), "one");
+}

@@ -11,7 +11,7 @@ use quorate_config::TaskFile;
 use quorate_core::definition::TaskSpec;
 use quorate_core::registry::module_directory;
 use quorate_daemon::preflight::module_errors;
-use quorate_terraform::revision::ModuleUpload;
+use quorate_terraform::revision::{ModuleUpload, unused_private_files};
 
 use super::git;
 use crate::cli::color::clean;
@@ -59,7 +59,7 @@ impl PackedTask {
                     format!("unable to send the module {}\n{error}\n{hint}", clean(&directory)),
                 )
             })?;
-            print_warnings(&module);
+            check_files(&module)?;
             for error in module_errors(&task.spec) {
                 warnings::print_once(&format!("task {:?} cannot run: {error}", task.spec.name));
             }
@@ -95,12 +95,26 @@ fn config_files(task: &TaskFile) -> impl Iterator<Item = PathBuf> {
     task.variable_files.iter().chain([&task.path]).cloned()
 }
 
-fn print_warnings(module: &ModuleUpload) {
+/// Rejects a module with a file that is probably someone's private key. Otherwise prints the module's warnings.
+fn check_files(module: &ModuleUpload) -> Result<(), Failure> {
     let root = module.root.display();
-    let ignored_warnings = git::ignored_files(&module.root, &module.files).into_iter().map(|file| {
+    let ignored = git::ignored_files(&module.root, &module.files);
+    let failure = |reason: &str| {
+        Failure::with_exit(Exit::Config, format!("unable to send the module {}\n{reason}", clean(&root.to_string())))
+    };
+    let private = unused_private_files(&module.archive, &ignored).map_err(|error| failure(&error.to_string()))?;
+    if !private.is_empty() {
+        return Err(failure(&format!(
+            "Git ignores these files, only their owner can read them, and the module does not use them: {private:?}\n\
+             They would be copied to every agent. List them in .terraformignore in that directory. To send a file, name \
+             it in the module, even in a comment."
+        )));
+    }
+    let ignored_warnings = ignored.into_iter().map(|file| {
         format!("{file:?} in {root} is sent, although git ignores it: add it to .terraformignore to exclude it")
     });
     for warning in module.warnings.iter().cloned().chain(ignored_warnings) {
         print_stderr(&format!("==> Warning: {}", clean(&warning)));
     }
+    Ok(())
 }
