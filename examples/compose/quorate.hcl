@@ -2,10 +2,11 @@
 
 # The host can reach the API of a container only if it listens beyond the loopback.
 http_addr = "0.0.0.0:8558"
-# For evaluation only: any client that can reach the API has full access. docker-compose.yml publishes it
-# on this machine only. Elsewhere require tokens: access { default = "deny" }, and `quorate token bootstrap`.
-insecure  = true
 data_dir  = "/quorate/data"
+
+# Anyone who reaches the API may read the status. Changes and run logs need a token, which this command prints once:
+#   docker compose exec a2 quorate token bootstrap -data-dir /quorate/data
+access { default = "read" }
 
 high_availability {
   cluster {

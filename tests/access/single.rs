@@ -84,6 +84,24 @@ fn client(dir: &Path, authority: &Ca, name: &str) {
 }
 
 #[test]
+fn the_probes_of_the_helm_chart_pass_with_a_tls_block() {
+    let tls = r#"tls { cert = "server.pem" key = "server.key" verify_incoming = true ca_cert = "server.pem" }"#;
+    let mut site = ApiSite::new(1, &format!("{tls}\naccess {{}}\n"));
+    test_support::certificates::self_signed(&site[0].dir, "server");
+    let chart = test_support::files::text_of("deploy/helm/quorate/templates/statefulset.yaml");
+    let chart = chart.replace("/var/lib/quorate/data", site[0].data().to_str().unwrap());
+    let probes =
+        chart.lines().filter_map(|line| line.trim().strip_prefix("exec: {command: [quorate, ")?.strip_suffix("]}"));
+    let probes: Vec<Vec<&str>> =
+        probes.map(|probe| probe.split(", ").map(|word| word.trim_matches('"')).collect()).collect();
+    assert_eq!(probes.len(), 2);
+    let passes = |probe: &Vec<&str>| test_support::quorate(probe).output().unwrap().status.success();
+    assert!(!probes.iter().any(passes), "no agent is running");
+    site[0].start();
+    until("both probes pass", || probes.iter().all(passes));
+}
+
+#[test]
 fn a_client_certificate_maps_to_a_role() {
     let text = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n  verify_incoming = true\n  ca_cert = \"ca.pem\"\n}\n\
                 access {\n  open = []\n  by_certificate \"ops-*\" { role = \"admin\" }\n  \

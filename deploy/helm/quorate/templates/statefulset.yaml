@@ -73,14 +73,15 @@ spec:
             - {name: http, containerPort: 8558, protocol: TCP}
             - {name: gossip-tcp, containerPort: 8559, protocol: TCP}
             - {name: gossip-udp, containerPort: 8559, protocol: UDP}
-          # Kubernetes restarts an unresponsive agent, but not one that is merely unready.
+          # Kubernetes restarts an unresponsive agent, but not one that is merely unready. The probes use the
+          # admin socket, which works with any `tls` block.
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            exec: {command: [quorate, ready, -live, -http-addr, "unix:///var/lib/quorate/data/admin.sock"]}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            exec: {command: [quorate, ready, -http-addr, "unix:///var/lib/quorate/data/admin.sock"]}
             periodSeconds: 2
             timeoutSeconds: 2
           securityContext:
