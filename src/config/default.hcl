@@ -21,8 +21,8 @@ role = "agent"
 # such as "unix:///run/quorate/api.sock" is accessible only to the agent's user.
 http_addr = "127.0.0.1:8558"
 
-# Allows an unauthenticated API on a non-loopback address. Any client that can reach it can run and change everything as
-# the agent's user. The log and `quorate status` show a warning.
+# Lets any client that can reach an API without `access` run and change everything as the agent's user, including other
+# local users. On a non-loopback address, the log and `quorate status` show a warning.
 insecure = false
 
 # Sets only the API port, as in CTS. Not needed with http_addr.
@@ -84,8 +84,8 @@ limits {
 #   required         = false
 # }
 
-# Enables API access control. Without this block, any client that can reach the API has full access; on loopback, that
-# means every local user. Must be the same on every agent. Create the first token with `quorate token bootstrap` on an
+# Enables API access control. Without this block, root and the agent's user have full access, and other local users may
+# only read. Must be the same on every agent. Create the first token with `quorate token bootstrap` on an
 # agent's host, and further tokens with `quorate token create`.
 # access {
 #   enabled = true
@@ -218,7 +218,8 @@ driver "terraform" {
 # Controls which environment variables runs inherit from the agent. "all" (the default for modules) passes everything
 # except the agent's own secrets, as in CTS. "listed" (the default for commands) passes basics such as PATH, HOME and
 # the locale, plus those in `names`. Patterns never match the agent's own secrets or QUORATE_TOKEN; list those by exact
-# name. A task's own block is merged with this one, and its `inherit` takes precedence.
+# name. A task's own block is merged with this one, and its `inherit` takes precedence. If neither sets `inherit`, a
+# module with `run_as` inherits a variable such as VAULT_TOKEN or DB_PASSWORD only if `names` matches it.
 # run_env {
 #   inherit = "listed"
 #   names   = ["AWS_*", "VAULT_ADDR"]
