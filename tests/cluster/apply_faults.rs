@@ -74,12 +74,6 @@ impl Fixture {
         self.run(0, &format!("task deploy -auto-approve -task-file {}", file.display()));
     }
 
-    /// Runs the task on the first agent, and returns its holds after that run.
-    fn run_task(&self) -> Value {
-        self.run(0, "task run -wait net");
-        self.wait_in_sync(0)
-    }
-
     #[track_caller]
     fn wait_task(&self, agent: usize, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         wait_for(what, || {
@@ -160,17 +154,17 @@ fn an_apply_that_is_killed_before_its_first_change_leaves_no_warning() {
 }
 
 #[test]
-fn a_local_state_that_is_gone_leaves_a_warning_and_stops_nothing() {
+fn a_local_state_that_is_gone_stops_the_task_until_it_is_dismissed() {
     let config = "driver \"terraform\" {\n backend \"local\" { workspace_dir = \"DIR/states\" }\n}";
     let mut net = Fixture::new(agents(1), MODULE, config, "policy { lost_apply = \"hold\" }");
     net.open_gate();
     net.0.bootstrap();
     assert_eq!(net.wait_in_sync(0), Value::Null);
     fs::remove_dir_all(net.0.path().join("states")).unwrap();
-    assert!(net.run(0, "task inspect net").contains("had resources and is gone"));
-    let warning = net.run_task()[0].take();
-    assert!(warning["held"] == false && warning["text"].as_str().unwrap().contains("is gone"), "{warning}");
+    let inspection = test_support::stderr(&net.0.command(0, &["task", "inspect", "net"]));
+    assert!(inspection.contains("state-not-found") && inspection.contains("none of them"), "{inspection}");
     net.run(0, "state dismiss net");
-    assert_eq!((net.run_task(), net.read("made").as_str()), (Value::Null, "made\nmade\n"));
+    test_support::eventually("the task runs without its state", || net.read("made") == "made\nmade\n");
+    assert_eq!(net.wait_in_sync(0), Value::Null);
     net.0.end();
 }

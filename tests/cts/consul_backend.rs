@@ -12,11 +12,12 @@ use crate::harness::{CtsAgent, CtsSandbox, task};
 use crate::state::SERVICES;
 
 #[test]
-fn only_a_state_in_another_consul_is_pulled_after_an_apply() {
+fn only_a_state_in_another_consul_is_pulled_before_and_after_an_apply() {
     let (consul, other) = (Consul::start(), Consul::start());
     consul.register("api", "api-0", "10.0.0.1");
     let in_other = format!("address = \"{}\"", other.address());
-    let backends = [("gzip = true", "apply"), ("path = \"plain\"\n gzip = false", "apply"), (&in_other, "apply state")];
+    let backends =
+        [("gzip = true", "apply"), ("path = \"plain\"\n gzip = false", "apply"), (&in_other, "state apply state")];
     for (index, (backend, expected)) in backends.into_iter().enumerate() {
         let mut sandbox = CtsSandbox::new(&consul);
         let (wrapper, calls) = (sandbox.path().join("terraform"), sandbox.path().join("calls"));

@@ -11,6 +11,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::report::{RunEvent, RunResult};
 use super::task_state::TaskState;
 use super::{Next, TaskName};
+use crate::hold::Reason;
 
 /// What a leader that executes all runs knows about the agents that could replace it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +28,12 @@ impl Successors {
     /// Returns the step of a failed task with a transfer as its command, or `None` if a transfer is unlikely to help.
     pub(super) fn advise(&self, task: &TaskState, step: &Next) -> Option<Next> {
         if !task.definition.spec.run.rollout.targets.is_disjoint(&self.failing_targets) {
+            return None;
+        }
+        // Every agent would miss the state.
+        let has_lost_state =
+            |event: &RunEvent| event.error.as_ref().is_some_and(|it| it.contains(Reason::StateNotFound.as_str()));
+        if task.history.latest().is_some_and(has_lost_state) {
             return None;
         }
         let other = self.other_successful_agent(task)?;

@@ -27,8 +27,8 @@ fn an_unchanged_module_is_planned_once_and_then_applied() {
     net.0.wait_leader(1, &[0, 1, 2]);
     net.wait_in_sync(1);
     consul.put("catalog/deregister", &json!({"Node": "n", "ServiceID": "web-1"}));
-    net.wait_task(1, "web-1 is removed", |task| task["events"][0]["changes"]["summary"]["destroy"] == 1);
-    let log = net.run(1, "task logs net");
+    let task = net.wait_task(1, "web-1 is removed", |task| task["events"][0]["changes"]["summary"]["destroy"] == 1);
+    let log = net.run(1, &format!("task logs -run {} net", task["events"][0]["id"].as_str().unwrap()));
     let steps = log.lines().filter_map(|line| Some(line.strip_prefix("==> ")?.split_once(' ')?.1));
     assert_eq!(
         steps.filter(|it| ["plan", "show", "apply"].contains(it)).collect::<Vec<_>>(),

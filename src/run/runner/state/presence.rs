@@ -39,9 +39,11 @@ impl StateMigration<'_> {
             if result.exit != Exit::Code(0) {
                 return Ok(Some(result));
             }
+            let is_absent = content.trim_ascii().is_empty();
             let found = blocking(move || Ok::<_, String>(StateFile::read(&content).outline())).await?;
             if record.is_lost_at(&access, Some(&found)) {
-                let finding = if found.has_resources { "a different or older state" } else { "none of them" };
+                let finding =
+                    if found.has_resources && !is_absent { "a different or older state" } else { "none of them" };
                 let reason = format!("the task has resources, but {} finds {finding} in {access}", run.me);
                 return Err(self.report_loss(&reason, "Restore the state there").await);
             }
@@ -83,8 +85,8 @@ impl StateMigration<'_> {
         ));
         let message = format!("{}: {text}. Then run: {}", Reason::StateNotFound.as_str(), dismiss_command(task));
         if !run.start.is_speculative() {
-            let warning = Hold { blocks: false, ..Hold::new(task, Reason::StateNotFound, text) };
-            StateGuard { run, workspace, service: &access.service }.hold(warning).await;
+            let warning = Hold::new(task, Reason::StateNotFound, text);
+            StateGuard { run, workspace, service: &access.service }.warn(warning).await;
         }
         AttemptError::Failed(message)
     }

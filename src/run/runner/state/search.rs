@@ -441,8 +441,9 @@ impl<'a> StateSearch<'a> {
         if run.start.is_speculative() {
             return;
         }
-        let hold = Hold { blocks, ..Hold::new(&run.start.task, Reason::StateNotFound, run.mask().redact_text(text)) };
-        StateGuard { run, workspace, service: &access.service }.hold(hold).await;
+        let hold = Hold::new(&run.start.task, Reason::StateNotFound, run.mask().redact_text(text));
+        let guard = StateGuard { run, workspace, service: &access.service };
+        if blocks { guard.hold(hold).await } else { guard.warn(hold).await }
     }
 
     /// Describes a mismatch between the recorded state location and the run's.

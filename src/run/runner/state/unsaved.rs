@@ -177,6 +177,11 @@ impl StateGuard<'_> {
         self.place(&self.run.start.task, hold.with_run(self.run.start.run, self.run.me), async {}).await;
     }
 
+    /// Places a warning that belongs to no run, so that each retry repeats it instead of adding another.
+    pub(super) async fn warn(&self, hold: Hold) {
+        self.place(&self.run.start.task, Hold { blocks: false, ..hold }, async {}).await;
+    }
+
     /// Holds the task whose run left the unsaved state in this run's directory.
     async fn hold_for_file(&self, task: &TaskName, run: RunId) {
         let (dir, me) = (self.run.dir(), self.run.me);
