@@ -50,7 +50,8 @@ pub(super) enum StateCommand {
     #[command(override_usage = "quorate state delete [-help] [options] <task name>")]
     Delete(rename::DeleteArgs),
     /// Unblock a task that is on hold, and clear its state warnings. First fix the cause that `state list` shows.
-    /// If the task is not on hold, this also gives up on its incomplete Terraform actions
+    /// If the task is not on hold, this also gives up on its incomplete Terraform actions. If its state is lost, the
+    /// task runs with what the backend has
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
 }
@@ -228,7 +229,8 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     })?;
     print_stdout(&format!(
         "==> Cleared any holds and warnings for '{task}'; unsaved state files were left in place\n    \
-         Unless the task was held, any incomplete Terraform actions will not be repeated\n"
+         Unless the task was held, any incomplete Terraform actions will not be repeated\n    \
+         If its state was lost, the task now runs with what the backend has\n"
     ))
 }
 

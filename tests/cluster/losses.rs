@@ -107,8 +107,13 @@ impl Fixture {
     }
 }
 
-fn read_state(consul: &Consul) -> String {
-    consul.send("GET", &format!("/v1/kv/{STATE_KEY}?raw"), None).unwrap()
+/// Returns the state in Base64.
+fn read_state(consul: &Consul) -> Value {
+    consul.get(&format!("kv/{STATE_KEY}"))[0]["Value"].take()
+}
+
+fn write_state(consul: &Consul, state: &Value) {
+    consul.put("txn", &json!([{"KV": {"Verb": "set", "Key": STATE_KEY, "Value": state}}]));
 }
 
 #[test]
@@ -128,24 +133,31 @@ fn a_deleted_or_older_state_stops_the_task_through_a_failover_until_it_is_restor
             stderr(&lb.0.command(0, &command.split(' ').collect::<Vec<_>>())).contains("state-not-found")
         });
     }
-    consul.put_key(STATE_KEY, &older);
+    write_state(&consul, &older);
     assert!(lb.0[0].stop().success());
     lb.wait_for_loss(1);
+    let task = lb.0[1].json("/v1/cluster/tasks")["tasks"][0].take();
+    assert_eq!(task["holds"].as_array().unwrap().len(), 1, "each failure repeats one warning: {task}");
 
-    consul.put_key(STATE_KEY, &latest);
+    write_state(&consul, &latest);
     lb.wait_until_recovered(1);
     assert_eq!(lb.lines("created"), ["a", "b", "c", "d"]);
     lb.0.end();
 }
 
 #[test]
-fn dismissing_a_lost_state_runs_the_task_with_what_the_backend_has() {
+fn dismissing_a_lost_state_runs_the_task_with_what_the_backend_has_once_its_source_responds() {
     let consul = Consul::start();
     let lb = Fixture::with_state_in(&consul, 1);
     consul.delete_key(STATE_KEY);
     lb.list(&["a"]);
     lb.wait_for_loss(0);
+    fs::remove_file(lb.0.path().join("instances.json")).unwrap();
+    lb.wait_task(0, "the source fails", |task| task["obstacles"].to_string().contains("source-failing"));
     lb.run(0, "state dismiss lb");
+    lb.wait_task(0, "the run waits", |task| task["obstacles"].to_string().contains("waiting for current data"));
+    assert_eq!(lb.lines("created"), ["a", "b"]);
+    lb.list(&["a"]);
     lb.wait_until_recovered(0);
     assert_eq!(lb.lines("created"), ["a", "a", "b"]);
     lb.0.end();

@@ -198,7 +198,9 @@ impl Site {
     /// Runs `quorate WORDS.. -http-addr` against an agent.
     pub fn command(&self, number: usize, args: &[&str]) -> std::process::Output {
         let api = self.agents[number].api_client();
-        let run = || quorate(args).arg("-http-addr").arg(format!("http://{}", api.addr)).output().expect("run quorate");
+        let (own, passed_on) = args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
+        let address = format!("-http-addr=http://{}", api.addr);
+        let run = || quorate(own).arg(&address).args(passed_on).output().expect("run quorate");
         api.namespace.as_ref().map_or_else(run, |namespace| crate::net::inside(namespace, run))
     }
 

@@ -157,7 +157,7 @@ fn dismiss(task: &TaskName, cx: &mut Context<'_>) -> Result<(), ChangeError> {
     super::workspaces::dismiss_holds(task, state);
     if is_state_missing {
         cx.runs.mark_record_dismissed(task);
-        state.tasks.requests().repeat(task, state.time.moment());
+        state.tasks.requests().repeat_without_state(task, state.time.moment());
     }
     if !is_held && super::workspaces::take_actions(task, state).is_some() {
         tracing::warn!(task = task.as_str(), "pending Terraform actions dismissed");

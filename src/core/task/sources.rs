@@ -285,7 +285,14 @@ impl Sources {
             return Some(ObstacleKind::NoInputs.self_clearing("waiting for the initial member list"));
         }
         let queries = task_state.next_queries();
-        let query = queries.iter().find(|query| self.result(task_state.next_spec(), query).is_none())?;
+        let Some(query) = queries.iter().find(|query| self.result(task_state.next_spec(), query).is_none()) else {
+            // A task with several sites keeps applying without one of them.
+            let waits = task_state.requests.needs_current_inputs
+                && queries.iter().any(|query| self.faults.contains_key(query))
+                && self.stale_sites(task_state).is_empty();
+            return waits
+                .then(|| ObstacleKind::NoInputs.self_clearing("waiting for current data to replace the lost state"));
+        };
         let reason = self.faults.get(query).map(|reason| format!(": {reason}")).unwrap_or_default();
         Some(
             ObstacleKind::NoInputs

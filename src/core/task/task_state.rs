@@ -756,6 +756,7 @@ impl TaskState {
             // A destroy leaves no instances, and its result matches no desired state.
             basis = AttemptBasis { results: Some(Vec::new()), ..AttemptBasis::default() };
         }
+        self.requests.needs_current_inputs &= !run.kind.applies();
         if !run.kind.is_one_off() {
             run.request.tickets.append(&mut self.requests.tickets);
             run.request.requested_by = self.requests.requested_by.take().or(run.request.requested_by);

@@ -130,7 +130,7 @@ fn a_restart_without_the_block_stops_the_task_until_an_agent_with_it_leads() {
     }
     site = start(site, [&task; 3]);
     wait_for_cause(&site, 0, "revision-unusable");
-    for command in [&["task", "inspect", "lb"][..], &["task", "terraform", "lb", "--", "refresh"]] {
+    for command in [&["task", "inspect", "lb"][..], &["task", "terraform", "lb", "--", "plan"]] {
         assert!(stderr(&site.command(0, command)).contains("An empty block selects"), "{command:?}");
     }
     let mistyped = json!({"task": {"name": "new", "module": site.path().join("module"), "providers": ["terraform.frq"],
@@ -178,8 +178,8 @@ fn a_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
     let broken = |name: &str, value: &str| {
         block(name).replace(&format!("DEVICE = \"{name}\""), &format!("DEVICE = {value}")) + &task(&site, name, name)
     };
-    let blocks = broken("file", r#"file("/no/such/secret")"#) + &broken("variable", r#"env("NO_SUCH_VARIABLE")"#);
-    reload(&site, 0, &(blocks + &block("fra") + &task(&site, "lb", "fra")));
+    let without_file = broken("variable", r#"env("NO_SUCH_VARIABLE")"#) + &block("fra") + &task(&site, "lb", "fra");
+    reload(&site, 0, &(broken("file", r#"file("/no/such/secret")"#) + &without_file));
     succeeds(&site, 0, &["task", "wait", "lb"]);
     for (task, cause) in [("file", "/no/such/secret"), ("variable", "NO_SUCH_VARIABLE")] {
         eventually("the task fails with its cause", || {
@@ -187,6 +187,7 @@ fn a_block_with_a_missing_secret_or_variable_fails_only_its_own_task() {
         });
     }
     assert!(site[0].stop().success());
+    write(&site, 0, &without_file);
     site[0].start();
     site.wait_leader(0, &[0]);
     succeeds(&site, 0, &["task", "run", "-wait", "lb"]);

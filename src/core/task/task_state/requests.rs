@@ -11,6 +11,8 @@ pub(in crate::task) struct Requests {
     pub(in crate::task) guard_override: Option<(u64, AcceptedLoss)>,
     /// The latest request that confirmed a plan.
     pub(in crate::task) confirmed_ticket: Option<u64>,
+    /// Whether the next apply replaces a lost state. With a source's last response, it would create departed instances.
+    pub(in crate::task) needs_current_inputs: bool,
     /// The last caller that requested a run.
     pub(in crate::task) requested_by: Option<String>,
     /// The ticket and caller of a run request that a previous leader accepted. The run must start under the next lease.

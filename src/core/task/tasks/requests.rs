@@ -194,6 +194,14 @@ impl RequestHandler<'_> {
         self.task_states.request_scheduling();
     }
 
+    /// Like [`Self::repeat`], for a task whose lost state an operator has given up. The run waits for a failing source.
+    pub(crate) fn repeat_without_state(&mut self, task: &str, at: Moment) {
+        if let Some(task_state) = self.task_states.get_mut(task) {
+            task_state.requests.needs_current_inputs = true;
+        }
+        self.repeat(task, at);
+    }
+
     /// Checks that a one-off run of this task can be queued: this agent is the leader, and the task has no other run.
     pub(super) fn check_can_queue_one_off(&self, task: &TaskName) -> Result<(), TaskError> {
         if !self.scheduler.is_leader() || self.holds.is_transferring() {
