@@ -109,7 +109,7 @@ pub fn start_problems(
     errors.extend(template::local_errors(settings.terraform.for_tasks(&[]), env));
     let block_errors =
         template::local_errors(quorate_terraform::Settings { backend: None, ..settings.terraform.clone() }, env);
-    errors.extend(block_errors.into_iter().filter(|error| !error.ends_with(template::UNSET_VARIABLE_ADVICE)));
+    errors.extend(block_errors.into_iter().filter(|error| !template::is_missing_value(error)));
     for text in errors {
         add(Err(StartProblem { text, impact: Impact::Fatal(Exit::Error) }));
     }

@@ -16,8 +16,8 @@ use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
-    FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
-    render_local,
+    FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, is_missing_value,
+    lookups, render, render_local,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
@@ -231,17 +231,20 @@ impl Templated for CredentialTemplates {
     }
 }
 
-/// Prepares the clients for a command that exits after one pass. Renders the driver's templates that its tasks use, so that
-/// errors are reported at startup, as in CTS. Those values are discarded, because each run reads them again.
+/// Prepares the clients for a command that exits after one pass. Renders the driver's templates, so that errors are
+/// reported at startup, as in CTS. Those values are discarded, because each run reads them again.
 pub(super) async fn render_at_startup(
     settings: Settings,
     env: &BTreeMap<String, String>,
     clients: TemplateClients,
 ) -> Result<(Settings, TemplateClients), RenderError> {
     let (settings, clients) = Box::pin(connect_to_consul(settings, env, clients)).await?;
-    let templates = settings.terraform.for_tasks(&settings.tasks);
-    clients.wait_for_token(&templates, STARTUP_TOKEN_TIMEOUT).await;
-    clients.render_templates(&templates, env).await?;
+    clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
+    match clients.render_templates(&settings.terraform, env).await {
+        // That fails only the tasks that list the block.
+        Err(error) if is_missing_value(&error.to_string()) => {}
+        result => drop(result?),
+    }
     Ok((settings, clients))
 }
 

@@ -104,8 +104,13 @@ pub enum RenderError {
     TimedOut(TextLocation, Lookup),
 }
 
-/// How the error for an unset environment variable ends.
-pub const UNSET_VARIABLE_ADVICE: &str = "set it, or use `envOrDefault` if it is optional";
+/// Whether a [`RenderError`] is about an unset environment variable or a missing Consul key.
+pub fn is_missing_value(error: &str) -> bool {
+    error.ends_with(OPTIONAL_ADVICE)
+}
+
+/// How the error for a value that could have a default ends.
+const OPTIONAL_ADVICE: &str = "if it is optional";
 
 /// The result of rendering templates.
 #[derive(Debug)]

@@ -169,6 +169,8 @@ pub(crate) fn warn_undefined_providers(
         if !ids.contains(&provider.value.as_str()) {
             let effect = if provider.value.contains('.') {
                 "the task does not run until it has that block; an empty one selects the provider's defaults"
+            } else if cts_help.is_some() {
+                "a new revision that uses this provider fails validation; an empty block selects its defaults"
             } else {
                 "the provider uses its defaults, unless the task has had a block for it; an empty block selects them"
             };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::OPTIONAL_ADVICE;
 use super::functions::{self, is_truthy};
 use super::parse::{Arm, Call, Command, Node, Operand, Pipeline, Term};
 use super::{Lookup, TEXT_MAX, WriteData};
@@ -380,11 +381,11 @@ impl<'a> Evaluator<'a> {
     /// Checks that a value exists. Go would print nothing or `<no value>`, and Terraform would apply that.
     fn check_present(item: &TrackedValue) -> Result<(), String> {
         match &item.missing {
-            Some(MissingValue::Variable(name)) => {
-                Err(format!("the agent's environment has no variable {name}: {}", super::UNSET_VARIABLE_ADVICE))
-            }
+            Some(MissingValue::Variable(name)) => Err(format!(
+                "the agent's environment has no variable {name}: set it, or use `envOrDefault` {OPTIONAL_ADVICE}"
+            )),
             Some(MissingValue::Key(path)) => {
-                Err(format!("there is no key {path:?} in Consul: set it, or use `keyOrDefault` if it is optional"))
+                Err(format!("there is no key {path:?} in Consul: set it, or use `keyOrDefault` {OPTIONAL_ADVICE}"))
             }
             Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path)),
             Some(MissingValue::Dot) => Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path)),

@@ -142,7 +142,7 @@ async fn an_unresolved_template_is_an_error_with_its_location() {
     refuse("{{ with secret \"pki\" \"name\" }}{{ end }}", "takes arguments such as").await;
     refuse("{{ env \"FW_HOST\" }}{{ range 1000000000 }}{{ end }}", "too many steps").await;
     refuse("{{ $a := env \"FW_HOST\" }}{{ range 99 }}{{ $a = print $a $a }}{{ end }}", "too many steps").await;
-    refuse("{{ range 999 }}{{ key (print .) }}{{ end }}", "more than 100 values").await;
+    refuse("{{ range 999 }}{{ keyExists (print .) }}{{ end }}", "more than 100 values").await;
     refuse(&format!("{{{{ env \"FW_HOST\" }}}}{{{{ {}", "(".repeat(100_000)), "nested deeper").await;
     refuse("{{ env \"FW_HOST\" }}{{ oops", "without `}}`").await;
     refuse("{{ with secret \"down\" }}{{ end }}", "Vault secret \"down\": sealed").await;

@@ -24,7 +24,10 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
     let mut unsupported = unsupported_change(name, &task, state);
     let waits_for_version = unsupported.take_if(|it| it.kind == ObstacleKind::FilesWait);
+    // Files that have lost a block must not be copied or deployed.
+    let has_blocks = task.desired().is_none_or(|desired| state.registry.check_blocks(&desired.spec).is_ok());
     let pending_change = pending_change_obstacle(name, &task, state)
+        .filter(|_| has_blocks)
         .or(waits_for_version)
         .or_else(|| change_without_block(name, &task, state));
     for (kind, obstacle) in [
