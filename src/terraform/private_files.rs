@@ -31,7 +31,11 @@ pub fn restrict(dir: &Path, local_state: Option<&Path>) -> io::Result<()> {
 
 fn is_private(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    name.contains(".tfstate") || [PLAN_FILE, LOG_FILE, "crash.log"].iter().any(|prefix| name.starts_with(prefix))
+    let is_copy_of =
+        |original: &str| name.strip_prefix(original).is_some_and(|it| it.is_empty() || it.starts_with('.'));
+    name.ends_with(".tfstate")
+        || name.contains(".tfstate.") && name.ends_with(".backup")
+        || ["terraform.tfstate", PLAN_FILE, LOG_FILE, "crash.log"].into_iter().any(is_copy_of)
 }
 
 fn restrict_path(directory: &Directory, path: &Path) -> io::Result<()> {
@@ -76,7 +80,8 @@ mod tests {
         let dir = root.path().join("task");
         let closed = "terraform.tfstate terraform.tfstate.1700000000.backup errored.tfstate quorate.tfplan terraform.log \
                       terraform.log.1 crash.log .terraform/terraform.tfstate out/fw.json out/fw.json.backup";
-        let open = "servers.cfg out/servers.cfg .terraform/modules/m/servers.cfg";
+        let open =
+            "servers.cfg terraform.login.cfg fw.tfstate-summary.html out/servers.cfg .terraform/modules/m/servers.cfg";
         let states = "terraform.tfstate.d/fw/terraform.tfstate states/fw/terraform.tfstate";
         [closed, open, states].iter().flat_map(|names| names.split(' ')).for_each(|name| write(&dir.join(name)));
         fs::set_permissions(dir.join("terraform.tfstate.d"), fs::Permissions::from_mode(0o755)).unwrap();

@@ -63,7 +63,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
 }
 
 /// Returns the differences between two revisions, with values as they appear in the API's task object. A variable that
-/// is sensitive in either revision is hidden in both, because it may have kept its value.
+/// is sensitive in either revision, or in the current one, is hidden in both, because it may have kept its value.
 pub(super) async fn changes(
     context: &LeaderContext<'_>,
     from: Option<&Arc<TaskRevision>>,
@@ -71,7 +71,9 @@ pub(super) async fn changes(
 ) -> Vec<DefinitionChange> {
     let Some(from) = from else { return Vec::new() };
     let mut objects = [from, to].map(|revision| tasks::visible_object(context, &revision.spec));
-    for revision in [from, to] {
+    let current = context.tasks.revisions.get(&to.spec.name).and_then(|task| task.current());
+    let other = current.filter(|current| ![from.number, to.number].contains(&current.number));
+    for revision in [from, to].into_iter().chain(other) {
         // Modules are read only while there is a value to hide.
         if objects[0]["variables"] != objects[1]["variables"] {
             let sensitive = sensitive_variables(context.handle, revision).await;

@@ -72,7 +72,7 @@ pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
         let text = match cause {
             Cause::Network(protocol) => format!(
                 "{member} cannot replicate with {peers} over {}: check that the firewall allows that port in both \
-                 directions, and that the MTU is correct",
+                 directions, and that the MTU is correct. Without a gossip key, all agents must run as the same user",
                 protocol_name(*protocol)
             ),
             Cause::Storage => format!(

@@ -7,6 +7,8 @@ use quorate_base::secret::{credential_patterns, is_secret_name, is_secret_variab
 
 /// Minimum length of a guess, in characters. Shorter values are often words such as `true` or `admin`.
 const LENGTH_MIN: usize = 8;
+/// The line length of Terraform's messages.
+const WRAP_WIDTH: usize = 78;
 
 /// Returns the values of the variables with secret names, and the credentials in URLs. Relative paths start at `dir`.
 /// Blocks on disk I/O.
@@ -16,8 +18,11 @@ pub(super) fn guess(env: &[(OsString, OsString)], dir: &Path) -> Vec<String> {
         // A key can start with a slash too, so only the file system can tell.
         if is_secret_variable(name) && !dir.join(value).exists() {
             guesses.push(value.to_owned());
+            // Terraform may wrap a passphrase in an error message.
+            let spaces = value.match_indices(' ').filter(|_| value.len() <= WRAP_WIDTH);
+            guesses.extend(spaces.map(|(offset, _)| format!("{}\n{}", &value[..offset], &value[offset + 1..])));
         }
-        let urls = value.split_whitespace().filter(|word| word.contains("://"));
+        let urls = value.split_whitespace().chain(value.split([',', ';', ' '])).filter(|word| word.contains("://"));
         guesses.extend(urls.flat_map(|url| credential_patterns(url, is_secret_name)));
     }
     guesses.retain(|guess| guess.trim().chars().count() >= LENGTH_MIN);
@@ -29,13 +34,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_wrapped_passphrase_and_every_url_of_a_list_are_guessed() {
+        let env = [("SSH_PASS", "two long words"), ("BROKERS", "amqp://me:first-pass@a,amqp://me:second-pass@b")];
+        let guesses = guess(&env.map(|(name, value)| (name.into(), value.into())), Path::new("/"));
+        for expected in ["two long words", "two\nlong words", "two long\nwords", "first-pass", "second-pass"] {
+            assert!(guesses.iter().any(|it| it == expected), "{expected}: {guesses:?}");
+        }
+    }
+
+    #[test]
     fn long_values_with_secret_names_and_passwords_in_urls_are_guessed() {
         let dir = tempfile::tempdir().unwrap();
         let account = dir.path().join("account.json");
         std::fs::write(&account, "{}").unwrap();
         for (name, value, expected) in [
             ("CONSUL_HTTP_TOKEN", "12345678", Some("12345678")),
-            ("db_password", "two long words", Some("two long words")),
+            ("db_password", "long-password", Some("long-password")),
             ("TF_TOKEN_example_com", "registry-1", Some("registry-1")),
             ("AWS_SECRET_ACCESS_KEY", "/k3y/with/slashes", Some("/k3y/with/slashes")),
             ("HTTPS_PROXY", "http://me:proxy-pass@proxy:3128", Some("proxy-pass")),

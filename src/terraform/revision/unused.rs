@@ -52,7 +52,10 @@ pub(super) fn find(
         && let Some(path) = pending.pop()
     {
         let text = read_text(path).unwrap_or_default();
-        let mentioned = candidates.extract_if(.., |names, _| names.iter().any(|name| mentions(&text, name)));
+        let mentioned = candidates.extract_if(.., |names, paths| {
+            let may_have_suffix = !paths.iter().any(|path| suspects.contains(*path));
+            names.iter().any(|name| mentions(&text, name, may_have_suffix))
+        });
         pending.extend(mentioned.flat_map(|(_, paths)| paths));
     }
     documents.into_iter().chain(candidates.into_values().flatten()).cloned().collect_set()
@@ -120,15 +123,16 @@ fn is_auxiliary_file(name: &str) -> bool {
 }
 
 /// Whether `text` contains this file name as a word. `var.env` does not mention `.env`, but `.env.$STAGE` mentions
-/// `.env.prod`.
-fn mentions(text: &str, name: &str) -> bool {
+/// `.env.prod`. `key.pub` mentions `key` only with `may_have_suffix`.
+fn mentions(text: &str, name: &str, may_have_suffix: bool) -> bool {
     let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     let starts_word = |offset: usize| !text[..offset].ends_with(|c| is_word_char(c) || matches!(c, ')' | ']'));
     let occurs_followed_by = |prefix: &str, predicate: &dyn Fn(&str) -> bool| {
         text.match_indices(prefix).any(|(offset, _)| starts_word(offset) && predicate(&text[offset + prefix.len()..]))
     };
     let stem = name.rfind('.').filter(|dot| *dot > 0).map(|dot| &name[..=dot]);
-    occurs_followed_by(name, &|tail| !tail.starts_with(is_word_char))
+    let has_suffix = |tail: &str| tail.strip_prefix('.').is_some_and(|suffix| suffix.starts_with(is_word_char));
+    occurs_followed_by(name, &|tail| !tail.starts_with(is_word_char) && (may_have_suffix || !has_suffix(tail)))
         || stem.is_some_and(|stem| occurs_followed_by(stem, &|tail| tail.starts_with(['$', '{'])))
 }
 
@@ -198,7 +202,7 @@ mod tests {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         };
         write("main.tf", MAIN, 0o644);
-        write("push.sh", "ssh -i deploy_key; cat hosts/* *.crt files/motd; . ./.env", 0o600);
+        write("push.sh", "ssh -i deploy_key; cat id_ed25519.pub hosts/* *.crt files/motd; . ./.env", 0o600);
         write("README.md", "Create id_ed25519 first", 0o644);
         write(".gitignore", "id_ed25519\n*.pem", 0o644);
         let unused = [".netrc", "closed/key", "files/tls.pem", "id_ed25519"];

@@ -63,8 +63,11 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
     let is_retrying = row.obstacles.iter().any(|it| it.name == ObstacleKind::Retry);
     if row.error.is_some() && row.status == SummaryStatus::Failing || is_retrying {
-        let purpose =
-            if row.is_output_hidden() { "With an operate token, see the output of" } else { "To see the output of" };
+        let purpose = if row.is_output_hidden() {
+            "With an operate token or sudo, see the output of"
+        } else {
+            "To see the output of"
+        };
         steps.push(Step { purpose, task, command: format!("quorate task logs {task}") });
     }
     let plan_may_change = row.obstacles.iter().any(|it| it.name == ObstacleKind::Approval && it.command.is_none());
