@@ -33,6 +33,7 @@ mod members;
 mod next;
 mod open_enum;
 mod pause;
+mod per_service;
 mod plans;
 mod pools;
 mod resources;
@@ -73,6 +74,7 @@ pub use self::members::{ForceLeaveWanted, Left};
 pub use self::next::NextBody;
 pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
+pub use self::per_service::PerServiceBody;
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText, RepeatOutput};
 pub use self::pools::StaleSourceBody;
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
@@ -476,6 +478,9 @@ pub struct ClusterTaskBody {
     /// leaves none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_listener_warning: Option<String>,
+    /// With `per_service`: the services that failed, or whose failing instances the task keeps.
+    #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
+    pub per_service: PerServiceBody,
     /// A warning that the current run takes far longer than the task's successful runs did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall_warning: Option<String>,

@@ -313,6 +313,8 @@ fn render_fields(
         ("Warning", schedule.as_ref().map_or_else(String::new, |it| it.warnings.join("; "))),
         ("Warning", super::inventory::unmatched_warning(&task.unmatched_names)),
         ("Warning", task.key_conflicts.join("; ")),
+        ("Services", task.per_service.failure_lines().join("; ")),
+        ("Warning", task.per_service.kept_warning().unwrap_or_default()),
         ("Warning", task.killed_listener_warning.clone().unwrap_or_default()),
         ("Warning", task.stall_warning.clone().unwrap_or_default()),
         ("Warning", task.unimported_state_warning.clone().unwrap_or_default()),

@@ -25,6 +25,8 @@ pub const NEWEST: u8 = Versions::SUPPORTED.max;
 pub enum Feature {
     /// The successes of a task's upstream tasks do not trigger it.
     OrderOnly,
+    /// A task keeps the failing instances of a service, and its command can fail for some services only.
+    PerService,
 }
 
 impl Feature {
@@ -32,6 +34,7 @@ impl Feature {
     pub const fn since(self) -> u8 {
         match self {
             Self::OrderOnly => 12,
+            Self::PerService => 13,
         }
     }
 
@@ -39,6 +42,7 @@ impl Feature {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::OrderOnly => "`order_only = true`",
+            Self::PerService => "`per_service = true`",
         }
     }
 }
@@ -183,6 +187,6 @@ mod tests {
 
         let version = ClusterVersion::new(NEWEST, &members);
         assert_eq!(version.require(Feature::OrderOnly), Ok(()));
-        assert!(version.alarm().unwrap().starts_with("too old for cluster version 12: a2, a5;"));
+        assert!(version.alarm().unwrap().starts_with("too old for cluster version 13: a2, a5;"));
     }
 }

@@ -21,6 +21,7 @@ mod inventory;
 mod limits;
 mod notify;
 mod paths;
+mod per_service;
 mod policy;
 mod provider;
 mod query;

@@ -69,6 +69,25 @@ fn a_task_that_needs_more_than_the_pinned_cluster_version_gets_a_warning() {
 }
 
 #[test]
+fn per_service_needs_instances_whose_health_no_filter_tests() {
+    let with = |blocks: &str| task(&format!("command = [\"a\"]\n per_service = true\n {blocks}"));
+    let blocks = r#"condition "services" { names = ["web", "api"] } condition "services" { regexp = "db" }"#;
+    let spec = good(&with(blocks)).tasks.remove(0);
+    assert_eq!(spec.queries().iter().filter(|query| query.includes_failing()).count(), 3);
+    let needs_condition = "`per_service` needs a `condition \"services\"`";
+    let tests_status = "`per_service` cannot be used with a `filter` on `Checks.Status`";
+    assert_named(&[
+        (with(""), needs_condition),
+        (with(r#"condition "consul-kv" { path = "a" } module_input "services" { names = ["web"] }"#), needs_condition),
+        (with(r#"condition "services" { names = ["web"] filter = "Checks.Status != critical" }"#), tests_status),
+        (with(r#"condition "services" { regexp = "" filter = "Checks.Status == passing" }"#), tests_status),
+    ]);
+    let pinned = "high_availability { cluster { version = 12 gossip { bind = \"127.0.0.1\" } } }";
+    let warnings = format!("{:?}", good(&format!("{pinned}\n{}", with(blocks))).metadata.warnings);
+    assert!(warnings.contains("waits for cluster version 13"), "{warnings}");
+}
+
+#[test]
 fn only_guard_mode_keep_changes_a_definition() {
     let guarded =
         |mode: &str| task(&format!("command = [\"a\"]\n condition \"services\" {{ names = [\"web\"] }}\n {mode}"));

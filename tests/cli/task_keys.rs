@@ -34,7 +34,7 @@ fn samples() -> Vec<Value> {
             "policy": {"retries": 7, "base": "3s", "cap": "9s", "park_after": 4, "park_base": "11s", "park_cap": "9h",
                 "retry_later": true, "retry_later_base": "13s", "retry_later_cap": "8h", "revoke_secrets": true}}),
         json!({"name": "chained", "after": ["first"], "order_only": true, "remove_within": "30s", "min_instances": 1,
-            "changes": true, "max_change_percent": 30, "guard_mode": "keep",
+            "changes": true, "per_service": true, "max_change_percent": 30, "guard_mode": "keep",
             "buffer_period": {"min": "1s", "max": "7s"},
             "condition": {"services": services}, "module_input": {"outputs": {"tasks": ["first"]}}}),
         json!({"name": "inventory", "buffer_period": {"enabled": false},

@@ -54,7 +54,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
 
     site.start(2);
     for number in 0..3 {
-        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 12);
+        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 13);
     }
     eventually("the task is created", || {
         site[1].send("POST", "/v1/tasks", Some(&ordered)).is_some_and(|it| it.status == 201)

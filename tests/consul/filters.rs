@@ -192,6 +192,7 @@ fn selected_by_consul(consul: &WatchedConsul, filter: &str) -> Option<BTreeSet<S
 
 fn selected_locally(index: &ServiceIndex<'_>, filter: &str) -> Option<BTreeSet<String>> {
     let services = Selector::Names(["web".to_owned()].into());
-    let query = InventoryQuery { inventory: "site".to_owned(), services, filter: filter.to_owned() };
+    let query =
+        InventoryQuery { inventory: "site".to_owned(), services, filter: filter.to_owned(), includes_failing: false };
     Some(Selection::new(&query).ok()?.select(index).iter().map(|instance| instance.id.clone()).collect())
 }

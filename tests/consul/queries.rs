@@ -1,7 +1,7 @@
 //! Every query type picks up changes.
 
 use quorate::definition::Data;
-use quorate::definition::consul_query::{CatalogQuery, ConsulQuery, ServiceQuery};
+use quorate::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery, ServiceQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;
@@ -39,8 +39,11 @@ async fn follow_health(consul: &WatchedConsul) {
     let filter = "Checks.Status != \"\"".to_owned();
     let all = ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), filter, ..ServiceQuery::default() });
     let found = regexp("^we");
+    let with_failing = RegexpQuery { regexp: "^web".to_owned(), includes_failing: true, ..RegexpQuery::default() };
+    let with_failing = ConsulQuery::Services(with_failing);
     let mut alone = TestWatcher::start(&consul.settings(), &[service("web")]).await;
-    let mut watcher = TestWatcher::start(&consul.settings(), &[all.clone(), found.clone()]).await;
+    let mut watcher = TestWatcher::start(&consul.settings(), &[all.clone(), found.clone(), with_failing.clone()]).await;
+    watcher.until_instances(&with_failing, &["a/web", "b/web"]).await;
     alone.until_instances(&service("web"), &["a/web"]).await;
     watcher.until_instances(&found, &["a/web"]).await;
     watcher.until_instances(&all, &["a/web", "b/web"]).await;
@@ -94,7 +97,13 @@ async fn invalid_queries_fail_with_the_consul_error_message() {
     let consul = WatchedConsul::start();
     let of = |datacenter: &str, namespace: &str, filter: &str| {
         let [datacenter, namespace, filter] = [datacenter, namespace, filter].map(ToOwned::to_owned);
-        ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter, weights: false })
+        ConsulQuery::Service(ServiceQuery {
+            name: "web".to_owned(),
+            datacenter,
+            namespace,
+            filter,
+            ..ServiceQuery::default()
+        })
     };
     let cases = [
         (of("nowhere", "", ""), "Unexpected response code: 500 (No path to datacenter)"),

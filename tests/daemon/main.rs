@@ -15,6 +15,7 @@ mod large;
 mod line_endings;
 mod many_tasks;
 mod outages;
+mod per_service;
 mod pools;
 mod process;
 mod reboot;

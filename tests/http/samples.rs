@@ -117,6 +117,8 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             stale_sites: Vec::new(),
             conflicts: Vec::new(),
             killed_listeners: Vec::new(),
+            service_failures: None,
+            services_with_kept_failing: Vec::new(),
             applied_instances: None,
             discovered_instances: None,
             obstacles: Vec::new(),

@@ -15,7 +15,8 @@
 //!   snapshots.
 //! - `files` gives each run its revision, `revisions` changes and checks revisions, and `stories` distributes
 //!   configuration files step by step.
-//! - `emptied` has each cause of an empty list, with a failover at each step.
+//! - `emptied` has each cause of an empty list, with a failover at each step. `per_service` does the same for broken
+//!   checks and failed services in a chain.
 //! - `events` and `sync` check what leaders report, and `advice` checks that their suggested commands work.
 //! - `devices` has tasks with ordering, a target, a window and `changes`. `deployments` compares each apply with the
 //!   reviewed plan.
@@ -57,6 +58,7 @@ mod manual;
 mod next_steps;
 mod outages;
 mod pause;
+mod per_service;
 mod pools;
 mod probes;
 mod pushes;

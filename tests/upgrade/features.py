@@ -72,6 +72,24 @@ class Trial:
         done = self.wait_for_newest_version().command(*deploy)
         require(done.returncode == 0, f"the task is accepted: {done}")
 
+    def per_service(self) -> None:
+        """A leader rejects the setting while an agent runs the release, and accepts it once that agent is upgraded."""
+        site = self.site
+        a1, a2, _ = site.agents
+        file = site.dir / "pools.hcl"
+        condition = 'condition "services" { inventory = "site" regexp = "" }'
+        file.write_text(f'task {{\nname = "pools"\ncommand = ["true"]\nper_service = true\n{condition}\n}}\n')
+        deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
+        site.configuration = 'inventory "site" { command = ["echo", "[]"] }\n'
+        site.start(self.old)
+        self.replace(site.agents[1:], self.new)
+        done = site.lead(a2).command(*deploy)
+        is_rejected = done.returncode != 0 and re.search(r"`per_service.*version.*\ba1\b", done.stderr, re.S)
+        require(is_rejected, f"a2 rejects the task because of a1: {done}")
+        self.replace([a1], self.new)
+        done = self.wait_for_newest_version().command(*deploy)
+        require(done.returncode == 0, f"the task is accepted: {done}")
+
     def delegation(self) -> None:
         """A leader of each program delegates runs to a member of the other."""
         site = self.site
@@ -168,6 +186,7 @@ class Trial:
 
 CHECKS = [
     Trial.order_only,
+    Trial.per_service,
     Trial.delegation,
     Trial.way_back,
     Trial.low_version,

@@ -2,7 +2,7 @@
 
     rolling.py OLD NEW [MODE...]
 
-The modes are `newest` (no pin), `pinned` (at the lowest cluster version, until the last upgrade) and `alive` (`leadership = "alive"`).
+The modes are `newest` (no pin while an agent runs the release), `pinned` (at the lowest cluster version, until the last upgrade) and `alive` (`leadership = "alive"`).
 After each step it checks that no acknowledged change, event or state is lost, that no two runs overlapped, that the module did not run
 again, and that no agent takes the equal files for different ones. Needs Terraform or OpenTofu.
 """
@@ -89,6 +89,8 @@ class Trial:
         self.kill(a2)
         self.check("the new leader is killed", site.lead(a1))
 
+        # Only a pin allows the downgrade. One agent that has it holds the version back.
+        site.in_cluster = f"version = {version}"
         leader = self.replace(a1, new)
         self.check(f"all new, at version {version}", leader)
         require(leader.cluster_version()["version"] == version, f"the version stays: {leader.cluster_version()}")

@@ -53,6 +53,10 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
             problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
         }
         problems.extend(task.killed_listener_warning.iter().map(|text| warning(AttentionKind::KilledListener, text)));
+        problems
+            .extend(task.per_service.failure_lines().iter().map(|text| warning(AttentionKind::FailedService, text)));
+        problems
+            .extend(task.per_service.kept_warning().iter().map(|text| warning(AttentionKind::FailingInstances, text)));
         problems.extend(task.definition_warnings.iter().map(|text| warning(AttentionKind::Definition, text)));
     }
     if task.files_rolled_back {

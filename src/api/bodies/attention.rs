@@ -71,6 +71,8 @@ api_enum! {
         Drift = "drift",
         DriftUnknown = "drift-unknown",
         Failed = "failed",
+        FailedService = "failed-service",
+        FailingInstances = "failing-instances",
         FilesDiffer = "files-differ",
         Held = "held",
         KeyConflict = "key-conflict",

@@ -92,6 +92,9 @@ pub struct RunBody {
     /// The cause from `error`, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
+    /// With `per_service`: a warning that names the services for which a successful run failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_failure: Option<String>,
     /// The epoch of the run.
     pub epoch: Option<u64>,
     /// The trigger.
@@ -143,6 +146,7 @@ impl RunBody {
             took_ms: None,
             error: None,
             error_summary: None,
+            service_failure: None,
             epoch: None,
             trigger: None,
             asked_by: None,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Explanation, InstanceRun, NextBody, ObstacleBody};
+use super::{Explanation, InstanceRun, NextBody, ObstacleBody, PerServiceBody};
 
 /// `GET /v1/wait`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct AwaitedTask {
     pub text: String,
     /// The task's obstacles, unless it is done.
     pub obstacles: Vec<ObstacleBody>,
+    /// With `per_service`: the services that failed, or whose failing instances the task keeps.
+    #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
+    pub per_service: PerServiceBody,
     /// What happens next, unless the task is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<NextBody>,

@@ -99,9 +99,7 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
         return Cow::Borrowed(tasks);
     }
     let is_visible = |task: &str| roles.allows_task(Role::Read, task);
-    let redact = |task: &Arc<TaskReport>| {
-        if roles.allows_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
-    };
+    let redact = |task: &Arc<TaskReport>| visible_task(task, roles);
     let differences = tasks.differences.iter().map(|(agent, diffs)| {
         (
             agent.clone(),
@@ -170,6 +168,11 @@ fn without_error_details(report: &SourceReport) -> SourceReport {
     report
 }
 
+/// Returns a task's report, with run output redacted unless the caller may read it.
+pub(super) fn visible_task(task: &Arc<TaskReport>, roles: &ScopedRoles) -> Arc<TaskReport> {
+    if roles.allows_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
+}
+
 fn without_outputs(task: &TaskReport) -> TaskReport {
     let mut task = task.clone();
     for event in &mut task.events {
@@ -177,6 +180,9 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
             REDACTED_OUTPUT.clone_into(error);
         }
         event.resources = event.resources.as_deref().map(without_addresses);
+    }
+    for reason in task.service_failures.iter_mut().flat_map(|failures| failures.reasons.values_mut()) {
+        REDACTED_OUTPUT.clone_into(reason);
     }
     task.holds.iter_mut().for_each(|hold| hold.resources.0.remove_addresses());
     if let Some(error) = task.drift.as_mut().and_then(|drift| drift.error.as_mut()) {

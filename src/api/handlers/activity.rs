@@ -17,7 +17,8 @@ use super::time::{rfc3339, rfc3339_nanos};
 use super::{approve, upgrade};
 use crate::bodies::{
     ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, NextBody,
-    ObstacleBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange, TaskDirectoryBody,
+    ObstacleBody, PerServiceBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange,
+    TaskDirectoryBody,
 };
 use crate::task_status;
 
@@ -94,6 +95,7 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         stale_sources: task.stale_sites.iter().map(Into::into).collect(),
         key_conflicts: task.conflicts.iter().map(ToString::to_string).collect(),
         killed_listener_warning: quorate_core::attempt::killed_listener_warning(&task.killed_listeners),
+        per_service: PerServiceBody::new(task),
         stall_warning: task.run.as_ref().and_then(|run| Some(stall_warning(task, run.stalled_after?))),
         unimported_state_warning: search_warnings.and_then(|it| it.unimported_message(&task.name)),
         missing_state_permission: search_warnings.and_then(|it| it.missing_permission.clone()),

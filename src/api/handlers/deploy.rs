@@ -198,6 +198,9 @@ async fn deployment_response(
     warnings.retain(|text| !chain_warnings.contains(text));
     warnings.extend(chain_warnings);
     warnings.extend(guard_warning(context, &new_revision.spec));
+    if matches!(outcome, ChangeOutcome::Applied | ChangeOutcome::Unchanged) {
+        warnings.extend(tasks::failed_service_warnings(context, &new_revision.spec.name));
+    }
     let body = DeploymentBody {
         request_id: call.id(),
         task: new_revision.spec.name.to_string(),

@@ -205,6 +205,7 @@ pub(crate) fn finished_run_body(task: &str, event: &RunEvent, roles: &ScopedRole
         took_ms: elapsed_ms(event.start_time, event.end_time),
         error_summary: error.as_deref().map(error_summary::summarize),
         error,
+        service_failure: event.service_failure.clone(),
         epoch: Some(event.epoch),
         trigger: Some(event.trigger.clone()),
         asked_by: event.requested_by.clone(),

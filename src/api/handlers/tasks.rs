@@ -13,7 +13,7 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::schema;
 use super::{access, cancel, patch};
-use crate::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
+use crate::bodies::{Deleted, PerServiceBody, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
 
 /// `GET /v1/tasks`.
 pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
@@ -54,14 +54,23 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
         warnings = check(context, TaskToCheck::Sent(spec.clone().into())).await?;
         warnings.extend(super::rollout::warnings(&spec, context.tasks));
     }
+    let name = spec.name.clone();
     let request = call.apply_force_flag(Request::Create { caller: call.to_caller(), spec: Box::new(spec), run });
     let plan: Option<Plan> =
         handle.request_without_timeout(request).await.map_err(|error| ApiError::from_run_error(run, error))?;
+    warnings.extend(failed_service_warnings(context, &name));
     // CTS echoes the request of an inspection, without defaults.
     let (status, task) =
         if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, task_with_defaults) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), hcl: None, run, warnings }))
+}
+
+/// Returns a warning for each reason that the command of a task gave for its failed services.
+pub(super) fn failed_service_warnings(context: &LeaderContext<'_>, task: &str) -> Vec<String> {
+    let tasks = context.handle.tasks();
+    let report = tasks.tasks.get(task).map(|report| super::access::visible_task(report, context.roles));
+    report.map(|report| PerServiceBody::new(&report).failure_lines()).unwrap_or_default()
 }
 
 /// Returns the leader's warnings about a task, and which agents are missing the program of a submitted command.

@@ -14,7 +14,7 @@ use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
+use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, PerServiceBody, WaitBody};
 
 /// Appended to a wait ID once the instance is found, so that the next leader does not treat the name as a mistake.
 const SEEN_SUFFIX: &str = "-seen";
@@ -30,6 +30,11 @@ pub(crate) async fn status(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
         done: *stage == WaitStage::Done,
         text: describe(*stage, &poll.goal).to_owned(),
         obstacles: relevant_obstacles(*stage, obstacles(name, &reports)),
+        per_service: reports
+            .tasks
+            .get(name)
+            .map(|task| PerServiceBody::new(&access::visible_task(task, context.roles)))
+            .unwrap_or_default(),
         next: reports
             .tasks
             .get(name)

@@ -132,6 +132,8 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         },
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
+        service_failures: None,
+        services_with_kept_failing: Vec::new(),
         applied_instances: None,
         discovered_instances: None,
     }

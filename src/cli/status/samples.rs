@@ -3,7 +3,7 @@
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{
     AccessBody, ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member,
-    OpenEnum, Quorum, StatusSummary,
+    OpenEnum, PerServiceBody, Quorum, StatusSummary,
 };
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::task::report::RunResult;
@@ -113,6 +113,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         stale_sources: Vec::new(),
         key_conflicts: Vec::new(),
         killed_listener_warning: None,
+        per_service: PerServiceBody::default(),
         stall_warning: None,
         unimported_state_warning: None,
         missing_state_permission: None,

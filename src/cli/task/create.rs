@@ -112,8 +112,9 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         client
             .send(args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
     });
-    let created: CreateResponse =
-        response.and_then(|value| client.deserialize(&value)).map_err(|error| to_failure("create", &error))?;
+    let response = response.map_err(|error| to_failure("create", &error))?;
+    let created: CreateResponse = client.deserialize(&response).map_err(|error| to_failure("create", &error))?;
+    warnings::print_after_plan(&name, None, &response);
     let window_note = args.force.window_note(&client, &name);
     print_stdout(&format!(
         "==> Task '{display_name}' created\n    Request ID: '{}'\n{window_note}",

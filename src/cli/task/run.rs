@@ -19,8 +19,8 @@ use super::super::output::{Failure, pretty, print_message, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, StepResult};
 use super::follow::{RequestedRun, check_not_rejected, follow};
-use super::logs;
 use super::names::{has_pattern, single_task_name};
+use super::{logs, warnings};
 
 /// Flags of `task run`.
 #[derive(Debug, Args)]
@@ -77,6 +77,7 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let requested_run = RequestedRun::send(&client, name, endpoint).map_err(to_failure)?;
     print_override_note(&requested_run.response)?;
     let run = follow(&client, name, &requested_run, !args.json)?;
+    warn_about_failed_services(&run);
     let rejection_check = check_not_rejected(&client, name, &run);
     let run_result = logs::require_success(&run);
     if args.json {
@@ -117,6 +118,7 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     batch.run_step(|name, _| {
         let requested_run = lock_runs().remove(name).expect("every task that has not failed has a request");
         let run = follow(&client, name, &requested_run, false)?;
+        warn_about_failed_services(&run);
         check_not_rejected(&client, name, &run)?;
         logs::require_success(&run)
             .map_err(|error| Failure::new(format!("{error}\nquorate task logs -run {} {name}", run.id)))?;
@@ -134,6 +136,12 @@ fn override_note(response: &Value) -> Option<String> {
         count => format!(" and removes {count} instances"),
     };
     Some(format!("This run overrides the task's guard{removal}."))
+}
+
+fn warn_about_failed_services(RunBody { task, service_failure, .. }: &RunBody) {
+    if let Some(failure) = service_failure {
+        warnings::print_once(&format!("'{task}': {failure}. `quorate task show {task}` shows why"));
+    }
 }
 
 fn is_planned(run: &RunBody) -> bool {

@@ -109,6 +109,9 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
         return vec![format!("a response: {reason}")];
     }
     let pending_tasks = body.tasks.iter().filter(|task| !task.done);
+    let services = pending_tasks
+        .clone()
+        .flat_map(|task| task.per_service.lines().into_iter().map(|line| format!("task '{}': {line}", task.name)));
     pending_tasks
         .map(|task| match task.obstacles.first() {
             Some(obstacle) => {
@@ -116,6 +119,7 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
             }
             None => format!("task '{}': {}", task.name, task.text),
         })
+        .chain(services)
         .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
         .collect()
 }
@@ -152,7 +156,8 @@ fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
                 now,
             )
         });
-        lines.extend(obstacles.map(|line| format!("    {line}")));
+        let services = task.per_service.lines().into_iter().map(|line| clean(&line));
+        lines.extend(obstacles.chain(services).map(|line| format!("    {line}")));
     }
     lines.join("\n")
 }

@@ -80,6 +80,7 @@ raw! {
         skip_unchanged: bool = "skip_unchanged",
         ignore_data_sources: bool = "ignore_data_sources",
         changes: bool = "changes",
+        per_service: bool = "per_service",
         refresh: bool = "refresh",
         services: Vec<Spanned<String>> = "services",
         source: String = "source",

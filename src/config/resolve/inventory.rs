@@ -131,7 +131,7 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
         None => Selector::Regexp(super::query::text(raw.regexp.as_ref())),
     };
     let filter = super::query::text(raw.filter.as_ref());
-    let query = InventoryQuery { inventory: inventory.value.clone(), services, filter };
+    let query = InventoryQuery { inventory: inventory.value.clone(), services, filter, includes_failing: false };
     Services::Inventory { query, meta: super::query::map(raw.cts_user_defined_meta.as_ref()) }
 }
 

@@ -85,6 +85,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
                     namespace: namespace.clone(),
                     filter: filter.clone(),
                     weights,
+                    includes_failing: false,
                 },
                 meta: meta.clone(),
             };
@@ -92,7 +93,14 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
         }
         (None, Some(regexp)) => {
             check_regexp(regexp, problems);
-            let query = RegexpQuery { regexp: regexp.value.clone(), datacenter, namespace, filter, weights };
+            let query = RegexpQuery {
+                regexp: regexp.value.clone(),
+                datacenter,
+                namespace,
+                filter,
+                weights,
+                includes_failing: false,
+            };
             Some(Services::Regexp { query, meta })
         }
         (None, None) => {

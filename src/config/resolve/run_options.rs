@@ -48,6 +48,7 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         lists_changes: task.changes.as_ref().is_some_and(|it| it.value),
         skips_refresh: task.refresh.as_ref().is_some_and(|it| !it.value),
         keeps_instances: keeps_instances(task, problems),
+        per_service: task.per_service.as_ref().is_some_and(|raw| raw.value),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
         ..RunOptions::default()
     }

@@ -113,7 +113,7 @@ fn resolve_service(id: &str, raw: &RawRoot) -> NamedService {
             datacenter: text(block.datacenter.as_ref()),
             namespace: text(block.namespace.as_ref()),
             filter: text(block.filter.as_ref()),
-            weights: false,
+            ..ServiceQuery::default()
         },
         meta: map(block.cts_user_defined_meta.as_ref()),
     }

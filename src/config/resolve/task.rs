@@ -93,6 +93,7 @@ pub(crate) fn resolve_task(
         super::inventory::check_names(task, inventory_names, problems);
     }
     service::apply_services_list(task, raw, &mut condition, &mut inputs, problems);
+    super::per_service::apply(task, &mut condition, &mut inputs, problems);
     let (work, quoted) = work::work(block, format, config_context, problems);
     let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);

@@ -148,6 +148,9 @@ impl Attempt {
 
     /// Finishes an attempt whose result this leader can store. Returns its outcome.
     fn end_in_current_term(&self, end: RunEnd, state: &mut State) -> Outcome {
+        if let WireOutcome::FailedServices(failed) = &end.outcome {
+            state.tasks.run(self.entry.run).record_failed_services(&self.task, failed.clone());
+        }
         let outcome: Outcome = end.outcome.into();
         if self.is_journaled {
             let keeps_fingerprint = match &self.basis {

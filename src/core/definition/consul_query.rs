@@ -53,6 +53,9 @@ pub struct ServiceQuery {
     /// Whether each instance gets its weight as `meta.weight`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub weights: bool,
+    /// See [`Query::includes_failing`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub includes_failing: bool,
 }
 
 /// The instances of all services whose names match.
@@ -69,6 +72,9 @@ pub struct RegexpQuery {
     /// Whether each instance gets its weight as `meta.weight`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub weights: bool,
+    /// See [`Query::includes_failing`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub includes_failing: bool,
 }
 
 /// Service names and tags: `/v1/catalog/services`.

@@ -95,6 +95,12 @@ impl Instance {
         super::fingerprint::digest(&self.attributes(&BTreeMap::new()).map(|(_, value)| value))
     }
 
+    /// Whether a check of the instance is not passing. An instance in maintenance was taken out on purpose, so it is not
+    /// failing.
+    pub fn is_failing(&self) -> bool {
+        !matches!(self.status.as_str(), "passing" | "maintenance")
+    }
+
     /// Whether the instance may come from a Kubernetes inventory, which sets `port_name` on all of its instances.
     pub(crate) fn may_be_pod(&self) -> bool {
         self.meta.contains_key("port_name")

@@ -5,7 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::consul_query::ConsulQuery;
+use super::consul_query::{ConsulQuery, RegexpQuery, ServiceQuery};
+use crate::extensible::is_default;
 
 /// An external system that serves queries. Each agent configures it separately.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +109,19 @@ impl Query {
         }
     }
 
+    /// Whether the source also returns the instances that are not passing. The leader sets them aside, and uses them only
+    /// to decide which ones a task with `per_service` keeps.
+    pub fn includes_failing(&self) -> bool {
+        match self {
+            Self::Inventory(InventoryQuery { includes_failing, .. })
+            | Self::Consul(
+                ConsulQuery::Service(ServiceQuery { includes_failing, .. })
+                | ConsulQuery::Services(RegexpQuery { includes_failing, .. }),
+            ) => *includes_failing,
+            Self::Consul(ConsulQuery::Catalog(_) | ConsulQuery::Kv(_)) => false,
+        }
+    }
+
     /// Whether the query returns a list of instances.
     pub fn lists_instances(&self) -> bool {
         match self {
@@ -161,22 +175,35 @@ pub struct InventoryQuery {
     pub services: Selector,
     /// A Consul filter expression that the agent evaluates on each instance. Empty means no filter.
     pub filter: String,
+    /// See [`Query::includes_failing`].
+    pub includes_failing: bool,
 }
 
 /// The stored form of a query. A filtered query has no `services` field.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredInventoryQuery {
-    Plain { inventory: String, services: Selector },
-    Filtered { inventory: String, filtered_services: Selector, filter: String },
+    Plain {
+        inventory: String,
+        services: Selector,
+        #[serde(default, skip_serializing_if = "is_default")]
+        includes_failing: bool,
+    },
+    Filtered {
+        inventory: String,
+        filtered_services: Selector,
+        filter: String,
+        #[serde(default, skip_serializing_if = "is_default")]
+        includes_failing: bool,
+    },
 }
 
 impl From<InventoryQuery> for StoredInventoryQuery {
-    fn from(InventoryQuery { inventory, services, filter }: InventoryQuery) -> Self {
+    fn from(InventoryQuery { inventory, services, filter, includes_failing }: InventoryQuery) -> Self {
         if filter.is_empty() {
-            Self::Plain { inventory, services }
+            Self::Plain { inventory, services, includes_failing }
         } else {
-            Self::Filtered { inventory, filtered_services: services, filter }
+            Self::Filtered { inventory, filtered_services: services, filter, includes_failing }
         }
     }
 }
@@ -184,9 +211,11 @@ impl From<InventoryQuery> for StoredInventoryQuery {
 impl From<StoredInventoryQuery> for InventoryQuery {
     fn from(stored: StoredInventoryQuery) -> Self {
         match stored {
-            StoredInventoryQuery::Plain { inventory, services } => Self { inventory, services, filter: String::new() },
-            StoredInventoryQuery::Filtered { inventory, filtered_services, filter } => {
-                Self { inventory, services: filtered_services, filter }
+            StoredInventoryQuery::Plain { inventory, services, includes_failing } => {
+                Self { inventory, services, filter: String::new(), includes_failing }
+            }
+            StoredInventoryQuery::Filtered { inventory, filtered_services, filter, includes_failing } => {
+                Self { inventory, services: filtered_services, filter, includes_failing }
             }
         }
     }
@@ -226,7 +255,8 @@ mod tests {
             ("f", r#"{"inventory":"jobs","filtered_services":{"regexp":""},"filter":"f"}"#),
         ] {
             let services = Selector::Regexp(String::new());
-            let query = InventoryQuery { inventory: "jobs".into(), services, filter: filter.into() };
+            let query =
+                InventoryQuery { inventory: "jobs".into(), services, filter: filter.into(), includes_failing: false };
             assert_eq!(serde_json::to_string(&query).unwrap(), stored);
             assert_eq!(serde_json::from_str::<InventoryQuery>(stored).unwrap(), query);
         }

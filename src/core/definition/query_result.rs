@@ -13,6 +13,9 @@ pub(crate) struct QueryResult {
     pub(crate) hashes: Vec<(u64, u64)>,
     /// A hash of the data that can trigger a condition. Excludes health check output and catalog tags.
     pub(crate) digest: u64,
+    /// The instances that fail their health checks, if the query [includes them](super::Query::includes_failing). They are
+    /// not part of `data`.
+    pub(crate) failing: Vec<Instance>,
 }
 
 impl QueryResult {
@@ -38,7 +41,7 @@ impl QueryResult {
             Data::Catalog(names) => digest(&names.keys().collect::<Vec<_>>()),
             Data::Kv(pairs) => digest(pairs),
         };
-        Self { data, hashes, digest }
+        Self { data, hashes, digest, failing: Vec::new() }
     }
 }
 

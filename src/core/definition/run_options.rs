@@ -82,6 +82,10 @@ pub struct RunOptions {
     /// Whether a guard withholds only the removal of missing instances, instead of blocking the task.
     #[serde(skip_serializing_if = "is_false")]
     pub keeps_instances: bool,
+    /// Whether a broken check or a failed apply of one service leaves the task's other services alone. The task's
+    /// instance queries then [include failing instances](super::Query::includes_failing).
+    #[serde(skip_serializing_if = "is_false")]
+    pub per_service: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

@@ -11,6 +11,7 @@ use crate::definition::Fingerprint;
 use crate::ids::ResourceId;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
+use crate::rollout::FailedServices;
 use crate::task::{Outcome, RunId, TaskName};
 
 /// The process that sends the request.
@@ -93,6 +94,8 @@ pub enum WireOutcome {
     Interrupted(String),
     Cancelled(String),
     TimedOut(String),
+    /// A success for all other services. Only a task with `per_service` has it.
+    FailedServices(FailedServices),
 }
 
 impl std::convert::From<Outcome> for WireOutcome {
@@ -113,7 +116,7 @@ impl std::convert::From<Outcome> for WireOutcome {
 impl std::convert::From<WireOutcome> for Outcome {
     fn from(outcome: WireOutcome) -> Self {
         match outcome {
-            WireOutcome::Success => Self::Success,
+            WireOutcome::Success | WireOutcome::FailedServices(_) => Self::Success,
             WireOutcome::Unchanged => Self::Unchanged,
             WireOutcome::Planned(text) => Self::Planned(text),
             WireOutcome::Drifted(text) => Self::Drifted(text),

@@ -5,7 +5,8 @@
 //! (`choice.rs`). This only affects the choice of inputs, so no task waits for another task's run to finish.
 //!
 //! Pools are tracked here even outside of a chain, because they need the same record of applied instances
-//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`) or `guard_mode = "keep"` (`kept.rs`).
+//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`), `guard_mode = "keep"` (`kept.rs`) or `per_service`
+//! (`failing.rs`).
 //!
 //! # Invariant
 //!
@@ -15,6 +16,7 @@
 
 mod changes;
 mod choice;
+mod failing;
 mod fallback;
 mod kept;
 mod position;
@@ -29,15 +31,16 @@ use quorate_proto::Epoch;
 pub use self::changes::{ChangedInstance, InstanceChanges};
 pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
+use self::failing::FailingInstances;
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
 use self::fallback::{Fallbacks, inherited_instances};
 pub(crate) use self::kept::KeptInstances;
 use self::position::{ChainPosition, chain_positions, needs_position};
-use super::Outputs;
 use super::instances::{IdSet, Instances};
 use super::progress::{
     self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, KeepHashes, ListedInstance, Provenance,
 };
+use super::{FailedServices, Outputs, ServiceFailures};
 use crate::definition::{Data, Instance, Query, QueryResult, TaskSpec};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
@@ -86,7 +89,8 @@ struct DependencyNode {
     /// The chosen inputs, or `None` while a query response is missing.
     choice: Option<ChosenInstances>,
     fallbacks: Fallbacks,
-    /// When the inputs must be chosen again, because a delay in `choice` or `fallbacks` expires.
+    failing: FailingInstances,
+    /// When the inputs must be chosen again, because a delay in `choice`, `fallbacks` or `failing` expires.
     timer: Option<Duration>,
     outputs_changed: bool,
     /// The successful runs of earlier tasks that have already triggered this task.
@@ -95,6 +99,20 @@ struct DependencyNode {
     running_attempt: Option<InputTimes>,
     last_attempt: Option<InputTimes>,
     last_success: Option<InputTimes>,
+}
+
+/// Instances that take the place of a query's response for one task, in the forms for ordering and for runs.
+#[derive(Debug)]
+struct Listing {
+    instances: Instances,
+    result: QueryResult,
+}
+
+impl Listing {
+    fn new(instances: Instances, previous: Option<&QueryResult>) -> Self {
+        let result = QueryResult::new(Arc::new(Data::Services(Arc::clone(&instances.list))), previous);
+        Self { instances, result }
+    }
 }
 
 /// When an attempt got its inputs, and how current they were.
@@ -265,6 +283,7 @@ impl RolloutOrder {
             outputs: None,
             hashes,
             keeps_baseline: kept.is_some(),
+            failed_services: None,
             unknown: UnknownFields::default(),
         };
         self.update(task, |progress| progress.begin_attempt(attempt));
@@ -277,6 +296,19 @@ impl RolloutOrder {
                 attempt.outputs = Some(Arc::new(outputs));
             }
         });
+    }
+
+    /// Records the services for which an attempt failed. Call it just before the attempt ends as applied.
+    pub(crate) fn record_failed_services(&mut self, task: &str, run: RunId, failed: FailedServices) {
+        let attempt = self.nodes.get_mut(task).and_then(|node| node.progress.attempt.as_mut());
+        if let Some(attempt) = attempt.filter(|attempt| attempt.run == run) {
+            attempt.failed_services = Some(failed);
+        }
+    }
+
+    /// Returns what the command of a task reported as failed in its last success.
+    pub(crate) fn service_failures(&self, task: &str) -> Option<&ServiceFailures> {
+        self.nodes.get(task)?.progress.service_failures.as_ref()
     }
 
     /// Records that an attempt finished. A previous leader may have started it.
@@ -306,6 +338,7 @@ impl RolloutOrder {
         self.now = now;
         self.refresh_source_instances(results);
         let changed_pools = self.update_fallbacks(results, is_failing);
+        self.update_failing(results);
         for task in self.outdated.clone() {
             let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
             if let Some((current_instances, may_have_applied)) =
@@ -420,6 +453,11 @@ impl RolloutOrder {
     pub fn last_applied(&self, task: &str) -> impl Iterator<Item = (&Query, &[Instance])> {
         let listed = self.nodes.get(task).and_then(|node| node.progress.last_applied());
         listed.into_iter().flatten().map(|(query, instances)| (query, instances.list.as_slice()))
+    }
+
+    /// Returns the hashed names of the instances in [`Self::last_applied`].
+    pub(crate) fn last_applied_names(&self, task: &str) -> BTreeSet<u64> {
+        self.nodes.get(task).map(DependencyNode::last_applied_names).unwrap_or_default()
     }
 
     /// Returns the tasks that consume outputs.
@@ -602,7 +640,8 @@ impl RolloutOrder {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.progress.epoch = self.epoch.0;
         node.update(change);
-        if self.has_current_positions && !node.position.is_pool && !node.position.keeps_instances {
+        let ChainPosition { is_pool, keeps_instances, per_service, .. } = node.position;
+        if self.has_current_positions && !is_pool && !keeps_instances && !per_service {
             node.progress.clear_last_applied();
         }
         self.outdated.extend(node.position.dependents.iter().cloned());
@@ -625,11 +664,22 @@ impl DependencyNode {
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
-        self.choice.as_ref().and_then(|it| it.expires_at).into_iter().chain(self.fallbacks.poll_timeout()).min()
+        let choice = self.choice.as_ref().and_then(|it| it.expires_at);
+        [choice, self.fallbacks.poll_timeout(), self.failing.poll_timeout()].into_iter().flatten().min()
+    }
+
+    /// Returns the instances that one of the task's queries lists. Failing ones that the task keeps count as listed.
+    fn instances<'a>(
+        &'a self,
+        query: &Query,
+        source_instances: &'a BTreeMap<Query, Instances>,
+    ) -> Option<&'a Instances> {
+        let with_kept = self.failing.listing(query).map(|listing| &listing.instances);
+        with_kept.or_else(|| self.response(query, source_instances))
     }
 
     /// Returns the instances in the response to one of the task's queries, or in its fallback.
-    fn instances<'a>(
+    fn response<'a>(
         &'a self,
         query: &Query,
         source_instances: &'a BTreeMap<Query, Instances>,

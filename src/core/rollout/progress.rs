@@ -1,8 +1,9 @@
-//! What a pool, a chained task, or a task with `changes` or `guard_mode = "keep"` has applied, stored in the register
-//! `progress/<task>`.
+//! What a pool, a chained task, or a task with `changes`, `guard_mode = "keep"` or `per_service` has applied, stored in
+//! the register `progress/<task>`.
 //!
 //! An unsuccessful apply may have made any subset of its changes. An instance is therefore *certain* if it was in the
-//! last successful apply and in every apply since, and *possible* if it was in any of them.
+//! last successful apply and in every apply since, and *possible* if it was in any of them. With
+//! [`FailedServices`], an apply is unsuccessful for those services only.
 //!
 //! An attempt is recorded in the same step that chooses its inputs, so no other task can choose in between. The record
 //! is committed before the journal entry, which is required to start a process. This is why progress is separate from
@@ -17,8 +18,8 @@ use std::sync::Arc;
 use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
-use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances, difference};
+use super::{FailedServices, Outputs, ServiceFailures};
 use crate::definition::{Instance, Query};
 use crate::extensible::{UnknownFields, is_default};
 use crate::ids::{RunId, TaskName};
@@ -67,6 +68,9 @@ pub struct DependencyProgress {
     /// The input hashes of the last success.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) hashes: Option<KeepHashes>,
+    /// What the command reported as failed in the last success.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) service_failures: Option<ServiceFailures>,
     /// The attempt whose outcome is not yet known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) attempt: Option<ChainAttempt>,
@@ -102,6 +106,9 @@ pub(super) struct ChainAttempt {
     /// Whether the attempt runs under a guard, so that its success does not move the baseline.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) keeps_baseline: bool,
+    /// The command's report. It arrives with the attempt's result, so it is never stored.
+    #[serde(skip)]
+    pub(super) failed_services: Option<FailedServices>,
     #[serde(flatten)]
     pub(super) unknown: UnknownFields,
 }
@@ -219,10 +226,15 @@ impl DependencyProgress {
             let baseline = self.baseline.take();
             self.baseline = attempt.keeps_baseline.then(|| baseline.or_else(|| self.last_applied().cloned())).flatten();
             self.hashes = attempt.hashes;
+            if let Some(failed) = &attempt.failed_services {
+                self.apply_other_services(attempt.run, &attempt.instances, failed);
+            } else {
+                self.certain = ids(&attempt.instances);
+                self.possible = attempt.instances;
+                self.at_success = None;
+            }
             self.provenance = Provenance::Success;
-            self.certain = ids(&attempt.instances);
-            self.possible = attempt.instances;
-            self.at_success = None;
+            self.service_failures = attempt.failed_services.map(|failed| failed.failures);
         }
         if effect == Effect::Applied {
             self.success = Some(attempt.run);
@@ -234,6 +246,25 @@ impl DependencyProgress {
         if effect != Effect::None {
             self.handled_successes = attempt.upstream_successes;
         }
+    }
+
+    /// Records that `run` applied the `attempted` instances, except for the failed services. Those keep their last
+    /// successful apply, and may have any mixture of their old and new instances.
+    fn apply_other_services(&mut self, run: RunId, attempted: &InstancesByQuery, failed: &FailedServices) {
+        let has_failed = |entry: &ListedInstance<'_>| failed.includes(entry.instance);
+        let applied = entries(attempted).filter(|entry| !has_failed(entry));
+        let unchanged = self.last_applied().into_iter().flat_map(entries).filter(has_failed);
+        let mut last_applied = group_by_query(applied.chain(unchanged));
+        // A site without instances was applied too.
+        for (query, _) in attempted {
+            if last_applied.iter().all(|(other, _)| other != query) {
+                last_applied.push((query.clone(), Instances::default()));
+            }
+        }
+        let certain = entries(attempted).filter(|entry| !has_failed(entry) || self.certain.contains(&entry.id));
+        self.certain = Arc::new(certain.map(|entry| entry.id).collect_set());
+        self.possible = group_by_query(entries(attempted).chain(entries(&self.possible).filter(has_failed)));
+        self.at_success = Some((Some(run), last_applied));
     }
 
     /// Returns the record to store if the instances do not fit in a register. The next leader treats it like a restored

@@ -117,8 +117,8 @@ pub struct TaskWaitInfo<'a> {
     pub pool: Vec<PoolQuery<'a>>,
     /// Whether the task has applied all current source data and has no pending run.
     pub is_current: bool,
-    /// Whether the device is missing instances whose keys another block has.
-    pub has_key_conflict: bool,
+    /// Whether a success leaves changes unapplied: those of failed services, or instances whose keys another block has.
+    pub is_incomplete: bool,
     /// Whether a stale run or an unsaved state may have left the device different from the last success.
     pub may_have_diverged: bool,
     /// Whether the task has no pending run but may be missing instances from a `module_input`.
@@ -380,7 +380,7 @@ impl ActiveWait {
     /// is irrelevant to the goal.
     fn evaluate(&mut self, task: &TaskWaitInfo<'_>, changed_at: Option<Duration>, now: Duration) -> Option<WaitStage> {
         let is_done = match self.request.goal {
-            Goal::Applied => self.has_applied(task, changed_at, now) && !task.has_key_conflict,
+            Goal::Applied => self.has_applied(task, changed_at, now) && !task.is_incomplete,
             _ if !has_instances(task.spec) => return None,
             Goal::Added(_) if task.listed.is_empty() => return (!self.was_listed).then_some(WaitStage::NotListed),
             Goal::Added(_) if task.listed.iter().any(|it| it.status != PASSING) => return Some(WaitStage::NotListed),

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 
 use super::sources::Sources;
 use super::task_state::TaskState;
-use crate::definition::Query;
 use crate::definition::spec::Guards;
+use crate::definition::{Query, hashed_name};
 
 /// What this leader has seen of a task's instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,12 +62,15 @@ pub(super) fn describe(task_state: &TaskState, sources: &Sources) -> String {
 
 /// Counts the failing instances that the task has applied or is applying.
 fn failing_count(task_state: &TaskState, sources: &Sources) -> usize {
+    let spec = &task_state.definition.spec;
     let applied = task_state.applied();
     let running = applied.running.and_then(|basis| basis.instances.as_ref());
     let versions = [applied.success.baseline(), running];
-    let is_applied = |name: &&u64| versions.iter().flatten().any(|instances| instances.contains(name));
+    let is_applied = |name: &u64| versions.iter().flatten().any(|instances| instances.contains(name));
     let responses = instance_queries(task_state).filter_map(|query| sources.response_info(query));
-    responses.flat_map(|info| &info.failing).filter(is_applied).collect::<BTreeSet<_>>().len()
+    let results = instance_queries(task_state).filter_map(|query| sources.latest_result(spec, query));
+    let set_aside = results.flat_map(|result| &result.failing).map(hashed_name);
+    responses.flat_map(|info| &info.failing).copied().chain(set_aside).filter(is_applied).collect::<BTreeSet<_>>().len()
 }
 
 fn instance_queries(task_state: &TaskState) -> impl Iterator<Item = &Query> {

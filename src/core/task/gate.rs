@@ -138,7 +138,7 @@ impl<'g> Gate<'g> {
         self.sources.order.output_consumers().filter_map(move |task| self.task_states.id_by_name_if(task, is_outdated))
     }
 
-    /// Returns the obstacles caused by a task's targets, windows and chain.
+    /// Returns the obstacles caused by a task's targets, windows, chain and failed services.
     fn rollout_obstacles(&self, task_state: &TaskState, at: Moment) -> impl Iterator<Item = Obstacle> {
         let task = task_state.name();
         let spec = task_state.next_spec();
@@ -173,6 +173,7 @@ impl<'g> Gate<'g> {
                 .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
             self.upstream_wait_obstacle(task_state, at),
+            order.service_failures(task).map(|failures| ObstacleKind::FailedServices.self_clearing(failures.summary())),
             deferred_obstacle(order.deferred(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
@@ -282,7 +283,7 @@ impl<'g> Gate<'g> {
 
     /// Builds a task's report. Only the leader knows its next step.
     pub(super) fn report(self, task_state: &TaskState) -> TaskReport {
-        task_state.report(self.holds.for_task(task_state.name()), self.next(task_state))
+        task_state.report(self.holds.for_task(task_state.name()), self.next(task_state), &self.sources.order)
     }
 
     /// Returns a task's next step, if this agent schedules the task.

@@ -106,6 +106,7 @@ pub(super) fn expected_instances(task_state: &TaskState, sources: &Sources) -> B
         if spec.run.keeps_instances { BTreeSet::new() } else { without_placeholders(task_state, sources) };
     let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
     expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
+    expected.extend(sources.order.kept_failing(&spec.name));
     expected
 }
 
@@ -127,7 +128,7 @@ fn without_placeholders(task_state: &TaskState, sources: &Sources) -> BTreeSet<u
 /// Returns the hashed names of the instances in the last success. With kept instances, that is not the baseline.
 fn applied_names(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
     if sources.order.count_with_kept(task_state.name()).is_some() {
-        return sources.order.last_applied(task_state.name()).flat_map(|(_, it)| it).map(hashed_name).collect();
+        return sources.order.last_applied_names(task_state.name());
     }
     task_state.history.saved().last_success.baseline().cloned().unwrap_or_default()
 }

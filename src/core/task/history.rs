@@ -314,7 +314,12 @@ impl History {
 
     /// Returns the events since the last successful run, latest first. It omits the oldest ones, which may have gaps.
     pub(super) fn since_success(&self) -> impl Iterator<Item = &RunEvent> {
-        self.saved.events.iter().take(EVENTS_MAX).take_while(|event| !event.is_success())
+        self.since_full_success().take_while(|event| !event.is_success())
+    }
+
+    /// Like [`Self::since_success`], but a run that failed for some services is no success.
+    pub(super) fn since_full_success(&self) -> impl Iterator<Item = &RunEvent> {
+        self.saved.events.iter().take(EVENTS_MAX).take_while(|event| !event.is_success() || event.needs_retry())
     }
 
     /// Records a skipped run. The previous run's inputs and plan remain valid.

@@ -153,7 +153,13 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
         ObstacleKind::Held => hold_step(task, holds, wait),
         ObstacleKind::StateLocked if retry_at.is_some() => Next { action: NextAction::Retry, at: retry_at, ..wait },
         ObstacleKind::Parked => Next { action: NextAction::Retry, command: Some(retry_command(task.name())), ..wait },
-        ObstacleKind::Failed | ObstacleKind::Cancelled | ObstacleKind::StaleRun | ObstacleKind::NotRun => {
+        ObstacleKind::Failed
+        | ObstacleKind::FailedServices
+        | ObstacleKind::Cancelled
+        | ObstacleKind::StaleRun
+        | ObstacleKind::NotRun => {
+            let is_retried =
+                matches!(cause.kind, ObstacleKind::Failed | ObstacleKind::FailedServices) && task.has_retry();
             let delay = task.blocking_obstacles(RunKind::Apply).next().cloned().or_else(|| task.progress());
             // A request would only join the queue.
             if let Some(queued) = delay.as_ref().filter(|delay| delay.kind == ObstacleKind::Queued) {
@@ -164,9 +170,7 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
                 Some(tick) if retry_at.is_none_or(|retry_at| tick < retry_at) => {
                     (NextAction::Run, Some(tick), Actor::Agent)
                 }
-                _ if cause.kind != ObstacleKind::Failed || !task.has_retry() => {
-                    (NextAction::Wait, None, Actor::Operator)
-                }
+                _ if !is_retried => (NextAction::Wait, None, Actor::Operator),
                 _ if task.is_started() => (NextAction::Finish, None, Actor::Agent),
                 _ => (NextAction::Retry, retry_at.or_else(|| delay?.until()), Actor::Agent),
             };

@@ -87,6 +87,8 @@ obstacles! {
     SourceFailing = "source-failing", stops NONE, waiver None, OutOfSync, [Partial];
     /// Two blocks give one key different addresses or ports. Runs get the instance of the first block.
     KeyConflict = "key-conflict", stops NONE, waiver None, OutOfSync, [NeedsChange, Partial];
+    /// The command of a task with `per_service` failed for some services. It applied all others.
+    FailedServices = "failed-services", stops NONE, waiver None, OutOfSync, [Partial];
 
     // The remaining kinds block no run. They describe the progress of the next run, or why none is due.
 

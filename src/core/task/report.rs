@@ -16,6 +16,7 @@ use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
+use crate::rollout::ServiceFailures;
 use crate::task::{Next, Obstacle, RunId, TaskName};
 
 /// The record of one run. It is persisted as is, and is [`extensible`].
@@ -68,6 +69,9 @@ pub struct RunEvent {
     /// The processes that the run left listening on a port, and that were terminated, such as `haproxy (tcp/80)`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub killed_listeners: Vec<String>,
+    /// The services for which the command of a successful run failed, as one sentence without run output.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service_failure: Option<String>,
     /// The revision that the run used, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<RevisionId>,
@@ -99,6 +103,7 @@ impl RunEvent {
             agent: None,
             exit_code: None,
             killed_listeners: Vec::new(),
+            service_failure: None,
             revision: None,
             revision_number: None,
             unknown: UnknownFields::default(),
@@ -137,6 +142,11 @@ impl RunEvent {
     /// Whether the run is a task failure. Canceled and interrupted runs are not.
     pub fn is_failure(&self) -> bool {
         self.result.is_failure()
+    }
+
+    /// Whether the run failed, or its command failed for some services.
+    pub fn needs_retry(&self) -> bool {
+        self.is_failure() || self.service_failure.is_some()
     }
 }
 
@@ -315,6 +325,10 @@ pub struct TaskReport {
     pub conflicts: Vec<KeyConflict>,
     /// The listening processes that were terminated after the last successful run, or after a later one.
     pub killed_listeners: Vec<String>,
+    /// What the command reported as failed in the last success. The reasons are run output.
+    pub service_failures: Option<ServiceFailures>,
+    /// The services whose failing instances the task keeps.
+    pub services_with_kept_failing: Vec<String>,
     /// The number of instances in the last successful apply, if that is known and the task uses instances.
     pub applied_instances: Option<usize>,
     /// The number of instances in the sources' latest responses, once all of them have responded.

@@ -28,8 +28,8 @@ pub(crate) fn drop_old_events(events: &mut VecDeque<RunEvent>) {
 }
 
 fn is_repeated_failure(event: &RunEvent, previous: &RunEvent) -> bool {
-    event.is_failure()
-        && previous.is_failure()
+    event.needs_retry()
+        && previous.needs_retry()
         && event.input_changes.as_ref().is_none_or(|changes| changes.is_only_noise())
 }
 

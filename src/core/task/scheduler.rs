@@ -69,7 +69,8 @@ pub(super) struct Scheduler {
 
 /// Returns the features that an agent must support to read and run this definition.
 pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
-    spec.run.rollout.order_only.then_some(Feature::OrderOnly).into_iter()
+    let features = [(spec.run.rollout.order_only, Feature::OrderOnly), (spec.run.per_service, Feature::PerService)];
+    features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
 }
 
 impl Scheduler {

@@ -34,7 +34,9 @@ pub(super) fn fingerprint(
 ) -> Option<Fingerprint> {
     let run = task_state.regular_run()?;
     // A retry or a repeat follows an attempt that may have done half of its work.
-    let is_repeat = run.attempt.number > 0 || task_state.history.attempts().has_unknown_effects();
+    let is_repeat = run.attempt.number > 0
+        || task_state.history.attempts().has_unknown_effects()
+        || order.service_failures(task_state.name()).is_some();
     let corrects_drift = run.corrects_drift || task_state.must_correct_drift();
     let is_required = !run.request.tickets.is_empty() || chain_needs_run(task_state, order) || corrects_drift;
     let may_skip = match run.trigger {

@@ -15,7 +15,7 @@ use super::report::RunResult;
 use super::task_states::TaskStates;
 use crate::definition::fingerprint::digest;
 use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, ResponseInfo, Site, TaskSpec};
-use crate::rollout::wait::Waits;
+use crate::rollout::wait::{PASSING, Waits};
 use crate::rollout::{ChangedInputs, InstanceChanges, KeptInstances, RolloutOrder};
 use crate::task::task_state::TaskState;
 use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
@@ -66,13 +66,14 @@ impl Sources {
 
     /// Stores a complete response to a query.
     pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<QueryResult> {
+        let (data, failing) = separate_failing(query, data);
         let cached = self.data.get(query);
-        if cached.is_some_and(|cached| cached.data == *data) {
+        if cached.is_some_and(|cached| cached.data == data && cached.failing == failing) {
             return Update::Unchanged;
         }
-        let result = QueryResult::new(Arc::clone(data), cached);
+        let result = QueryResult { failing, ..QueryResult::new(Arc::clone(&data), cached) };
         let previous = self.data.insert(query.clone(), result);
-        self.waits.record_result(query, previous.as_ref().map(|it| &*it.data), data, now);
+        self.waits.record_result(query, previous.as_ref().map(|it| &*it.data), &data, now);
         previous.map_or(Update::First, Update::Changed)
     }
 
@@ -341,4 +342,15 @@ impl Sources {
             .map(|(name, _)| *name)
             .collect_set()
     }
+}
+
+/// Splits a response into the data for tasks and the failing instances, if the query includes those.
+fn separate_failing(query: &Query, data: &Arc<Data>) -> (Arc<Data>, Vec<Instance>) {
+    let instances = data.instances();
+    if !query.includes_failing() || instances.iter().all(|instance| instance.status == PASSING) {
+        return (Arc::clone(data), Vec::new());
+    }
+    let passing: Vec<Instance> = instances.iter().filter(|instance| instance.status == PASSING).cloned().collect();
+    let failing = instances.iter().filter(|instance| instance.is_failing()).cloned().collect();
+    (Arc::new(Data::Services(passing.into())), failing)
 }

@@ -33,7 +33,7 @@ use super::keep::{Keeping, KeptInputs};
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Inputs, Trigger, TriggerTimes};
-use super::report::RunResult;
+use super::report::{RunEvent, RunResult};
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::Fingerprint;
@@ -358,7 +358,7 @@ impl TaskState {
 
     /// Triggers the task if its last run failed or was interrupted, and no other run is pending or in progress.
     pub(super) fn repeat_failed_run(&mut self, at: Moment) {
-        let has_failed = self.history.latest().is_some_and(|event| event.is_failure() || event.is_interrupted());
+        let has_failed = self.history.latest().is_some_and(|event| event.needs_retry() || event.is_interrupted());
         if has_failed && self.regular_run().is_none() && self.definition.may_run() && self.pending.is_none() {
             self.add_trigger(Trigger::Request, None, at);
         }
@@ -574,6 +574,8 @@ impl TaskState {
                 && !run.attempt.is_stalled
                 && run.cancelled_by.is_none()
                 && run.killed_listeners == self.history.killed_listeners()
+                && run.attempt.service_failure.is_none()
+                && !self.history.latest().is_some_and(RunEvent::needs_retry)
         })
     }
 

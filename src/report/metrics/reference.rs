@@ -112,6 +112,8 @@ fn report() -> TaskReport {
         stale_sites: Vec::new(),
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
+        service_failures: None,
+        services_with_kept_failing: Vec::new(),
         applied_instances: Some(0),
         discovered_instances: Some(0),
         no_executor_reason: None,

@@ -4,7 +4,7 @@
 //! lease is checked after that, and again in the guardian immediately before the start. Files are written and hashed
 //! while the journal is being written.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
@@ -12,6 +12,8 @@ use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::Work;
+use quorate_core::delegation::calls::WireOutcome;
+use quorate_core::rollout::FailedServices;
 use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Outcome, RunKind, StartAttempt};
 use quorate_guardian::Spawn;
@@ -51,6 +53,7 @@ impl<'a> Attempt<'a> {
             counts_as_run,
             is_guardian_lost,
             exit_code,
+            failed_services,
         } = self.attempt().await;
         if let (RunKind::Inspect, Some(OneOffResult::Plan(plan))) = (start.kind, &mut client_result) {
             plan.append(&Box::pin(hidden_inputs::warnings(runner, start)).await);
@@ -61,7 +64,10 @@ impl<'a> Attempt<'a> {
         if !counts_as_run {
             runner.traces.record_outcome(start.run, &outcome);
         }
-        let end = attempt::completion_report(start, outcome, fingerprint, counts_as_run, exit_code);
+        let mut end = attempt::completion_report(start, outcome, fingerprint, counts_as_run, exit_code);
+        if let Some(failed) = failed_services {
+            end.outcome = WireOutcome::FailedServices(failed);
+        }
         RunOutcome { end: Some(end).filter(|_| !is_guardian_lost), result: client_result }
     }
 
@@ -123,6 +129,7 @@ impl<'a> Attempt<'a> {
             interruption,
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
+            failed_services: OnceLock::new(),
             was_killed: false.into(),
             may_have_lost_changes: false.into(),
             me: &runner.me,
@@ -142,7 +149,8 @@ impl<'a> Attempt<'a> {
         if let Some(changes) = run.resources.take(start.kind, &result.outcome, run.mask()) {
             runner.authority.delegated_leases.report_changes(start.run, changes).await;
         }
-        AttemptResult { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..result }
+        let exit_code = run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner);
+        AttemptResult { exit_code, failed_services: run.failed_services.into_inner(), ..result }
     }
 
     /// Records the start metric and opens the trace. Only the leader records the metric, even for a delegated run.
@@ -340,6 +348,7 @@ struct AttemptResult {
     counts_as_run: bool,
     is_guardian_lost: bool,
     exit_code: Option<i32>,
+    failed_services: Option<FailedServices>,
 }
 
 impl From<Outcome> for AttemptResult {
@@ -351,6 +360,7 @@ impl From<Outcome> for AttemptResult {
             counts_as_run: false,
             is_guardian_lost: false,
             exit_code: None,
+            failed_services: None,
         }
     }
 }

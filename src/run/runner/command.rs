@@ -2,10 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_core::rollout::FailedServices;
 use quorate_core::rules::Rules;
 use quorate_core::task::StartAttempt;
 use quorate_guardian::{Exit, ExitCause, Spawn};
 use quorate_terraform::directory::Directory;
+use tracing::warn;
 
 use super::attempt_error::{AttemptError, blocking};
 use super::run_context::RunContext;
@@ -60,12 +62,30 @@ impl CommandRun<'_> {
         let result = result?;
         match (&result.cause, result.exit) {
             (ExitCause::Natural, Exit::Code(0)) => Ok(()),
+            (ExitCause::Natural, Exit::Code(1)) if let Some(failed) = self.failed_services(&result.stdout) => {
+                let start = self.run.start;
+                let summary = failed.failures.summary();
+                warn!(task = start.task.as_str(), run = %start.run, reasons = ?failed.failures.reasons, "{summary}");
+                self.run.log_message(&format!("warning: {summary}"));
+                self.run.failed_services.get_or_init(|| failed);
+                Ok(())
+            }
             (ExitCause::Natural, exit) => {
                 Err(AttemptError::Failed(result.with_tail(&format!("{program} failed with {exit}"))))
             }
             (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => Ok(()),
             (cause, _) => Err(AttemptError::Interrupted(cause.to_string())),
         }
+    }
+
+    /// Returns the report of a command that failed for some services only, if its task allows that.
+    fn failed_services(&self, stdout: &[u8]) -> Option<FailedServices> {
+        let start = self.run.start;
+        if !start.spec.run.per_service {
+            return None;
+        }
+        let instances = start.inputs.data.values().flat_map(|data| data.instances());
+        FailedServices::parse(&String::from_utf8_lossy(stdout), instances, |text| self.run.mask().redact_text(text))
     }
 
     /// Redacts other tasks' sensitive outputs from the input file, which remains on disk for operators.

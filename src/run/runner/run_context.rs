@@ -4,10 +4,11 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_base::{clock, runtime, script};
+use quorate_core::rollout::FailedServices;
 use quorate_core::state::Token;
 use quorate_core::task::{RunKind, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
@@ -42,6 +43,8 @@ pub(super) struct RunContext<'a> {
     pub(super) resources: ChangedResources,
     /// The exit code of the last process.
     pub(super) exit_code: Mutex<Option<i32>>,
+    /// The report of a command that failed for some services only.
+    pub(super) failed_services: OnceLock<FailedServices>,
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
     /// Whether an apply may have made a change that the stored state does not have.

@@ -72,21 +72,22 @@ impl Endpoint {
     /// The endpoint that sorts first.
     pub(crate) const FIRST: Self = Self::LOCAL_LEADER;
 
-    /// Instances of one service. Only passing ones are requested, unless the filter uses `Checks.Status`.
+    /// Instances of one service. Only passing ones are requested, unless the query includes failing ones or its
+    /// filter uses `Checks.Status`.
     pub(crate) fn for_service(query: &ServiceQuery) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
-        let passing = !query.filter.contains("Checks.Status");
+        let passing = !query.includes_failing && !query.filter.contains("Checks.Status");
         Self::Service { scope, name: query.name.clone(), filter: query.filter.clone(), passing, weights: query.weights }
     }
 
-    /// Instances of a service that matches a regexp. As in CTS, only passing instances are requested.
+    /// Instances of a service that matches a regexp. As in CTS, the filter does not change which health is requested.
     pub(crate) fn for_regexp_match(query: &RegexpQuery, name: &str) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
         Self::Service {
             scope,
             name: name.to_owned(),
             filter: query.filter.clone(),
-            passing: true,
+            passing: !query.includes_failing,
             weights: query.weights,
         }
     }

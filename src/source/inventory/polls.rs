@@ -232,10 +232,15 @@ impl PollState {
         queries
             .filter_map(|(query, query_state)| {
                 let selection = query_state.selection.as_ref().ok()?;
-                let instances = selection.select(&services);
                 // A terminating pod is not ready, and its `preStop` hook may be waiting for its removal.
-                let can_be_failing = instances.is_empty() && self.list.pods.is_none();
-                let failing = if can_be_failing { selection.failing(&services) } else { BTreeSet::new() };
+                let can_be_failing = self.list.pods.is_none();
+                let instances = if can_be_failing && query.includes_failing {
+                    selection.select_any_health(&services).collect()
+                } else {
+                    selection.select(&services)
+                };
+                let failing =
+                    if can_be_failing && instances.is_empty() { selection.failing(&services) } else { BTreeSet::new() };
                 let follows_gap = query_state.current_at < self.configured_at.max(self.failed_at.unwrap_or_default());
                 let data = query_state.accept(&instances, &failing, started_at, confirm_at)?;
                 Some((query.clone(), data, ResponseInfo { follows_gap, failing, index: 0 }))
@@ -583,6 +588,7 @@ mod tests {
             inventory: "site".to_owned(),
             services: Selector::Regexp("^(db|web)$".to_owned()),
             filter: String::new(),
+            includes_failing: false,
         }
     }
 

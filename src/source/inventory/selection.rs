@@ -68,14 +68,18 @@ impl Selection {
     /// Returns the matching instances. They must also be passing, unless the filter tests `Checks.Status`.
     pub fn select<'a>(&self, index: &ServiceIndex<'a>) -> Vec<&'a Instance> {
         let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
-        let candidates = self.instances(index).filter(|instance| tests_status || instance.status == PASSING);
-        candidates.filter(|instance| !self.filter_rejects(instance)).collect()
+        self.select_any_health(index).filter(|instance| tests_status || instance.status == PASSING).collect()
+    }
+
+    /// Returns the instances that the query's services and filter match.
+    pub(super) fn select_any_health<'a>(&self, index: &ServiceIndex<'a>) -> impl Iterator<Item = &'a Instance> {
+        self.instances(index).filter(|instance| !self.filter_rejects(instance))
     }
 
     /// Returns the hashed names of the instances whose failing health keeps them from being selected.
     pub(super) fn failing(&self, index: &ServiceIndex<'_>) -> BTreeSet<u64> {
         let is_failing = |instance: &&Instance| {
-            !matches!(instance.status.as_str(), PASSING | "maintenance")
+            instance.is_failing()
                 && self.health_filter.as_ref().is_none_or(|health_filter| health_filter.rejects(instance))
         };
         self.instances(index).filter(is_failing).map(hashed_name).collect_set()

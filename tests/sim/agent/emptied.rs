@@ -92,7 +92,7 @@ fn play(steps: &[Step], failover: Failover, seed: u64) -> Result<bool, Violation
 }
 
 impl World {
-    fn lose_leader(&mut self) {
+    pub(super) fn lose_leader(&mut self) {
         let host = self.leader().unwrap().host;
         self.hosts[host].down_until = SimTime::MAX / 2;
         self.kill(host, false);

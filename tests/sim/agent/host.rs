@@ -592,6 +592,9 @@ impl World {
         if self.scenario.has_pools() {
             return self.notify_site_watches(life);
         }
+        if self.scenario.has_per_service() {
+            return self.notify_per_service_watches(life);
+        }
         let delay = self.rng.range(MS, 20 * MS);
         self.deliver_after(life, delay, move |world| {
             let data = Arc::new(Data::Kv([("k".to_owned(), world.consul.to_string())].into()));

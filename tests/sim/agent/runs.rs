@@ -219,6 +219,7 @@ impl World {
         self.start_device_change(&start);
         self.apply_to_pool(&start, 50);
         self.start_kept_run(&start);
+        self.apply_per_service_run(&start, 50);
         self.start_blocked_run(&start);
         self.prepare_success(life, &start);
         let duration = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
@@ -325,6 +326,7 @@ impl World {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
             _ if self.scenario.has_waits() => (self.finish_waiting_task(&start), None),
             _ if self.scenario.keeps_instances() => (self.finish_kept_run(&start), None),
+            _ if self.scenario.has_per_service() => (self.finish_per_service_run(&start), None),
             REVIEWED if start.kind != RunKind::Inspect => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
             SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),
@@ -407,7 +409,11 @@ impl World {
         }
         let (fingerprint, counts) = (self.fingerprint_of(life, run), outcome != Outcome::Unchanged);
         let Attempt { start, is_delegated, result, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
-        let end = attempt::completion_report(&start, outcome, fingerprint, counts, None);
+        let report = self.per_service.reports.remove(&run).filter(|_| outcome == Outcome::Success);
+        let mut end = attempt::completion_report(&start, outcome, fingerprint, counts, None);
+        if let Some(failed) = report {
+            end.outcome = quorate_core::delegation::calls::WireOutcome::FailedServices(failed);
+        }
         if is_delegated {
             self.report_end(life, run, start.attempt, end, None);
         } else {

@@ -89,6 +89,7 @@ impl Scenario {
         defect: None,
     };
     pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
+    pub(super) const PER_SERVICE: Self = Self { name: "agent-per-service", ..Self::MIXED };
     pub(super) const HOLDS: Self = Self { name: "agent-holds", ..Self::MIXED };
     pub(super) const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
     /// Writes stall for less than a lease, and leaders die in the meantime.
@@ -382,6 +383,10 @@ impl Scenario {
         self.name.starts_with(Self::KEPT.name)
     }
 
+    pub(super) fn has_per_service(&self) -> bool {
+        self.name == Self::PER_SERVICE.name
+    }
+
     pub(super) fn has_blocked_chain(&self) -> bool {
         self.name == Self::BLOCKED.name
     }
@@ -613,6 +618,11 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     if scenario.has_blocked_chain() {
         return super::blocked::tasks();
+    }
+    if scenario.has_per_service() {
+        let mut files = super::per_service::tasks();
+        files.iter_mut().for_each(scenario.mutate_task);
+        return files;
     }
     let has_extra = host.has_extra_task;
     if scenario.keeps_instances() {

@@ -23,6 +23,7 @@ use super::kept::Kept;
 use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
+use super::per_service::PerService;
 use super::pools::Pools;
 use super::pushes::Pushes;
 use super::restores::Restores;
@@ -95,6 +96,7 @@ pub(super) struct World {
     pub(super) sites: Sites,
     pub(super) pools: Pools,
     pub(super) kept: Kept,
+    pub(super) per_service: PerService,
     pub(super) blocked: Blocked,
     pub(super) lab: Lab,
     pub(super) site: Site,
@@ -159,6 +161,7 @@ impl World {
             sites: Sites::default(),
             pools: Pools::default(),
             kept: Kept::default(),
+            per_service: PerService::default(),
             blocked: Blocked::default(),
             lab: Lab::default(),
             site: Site::default(),

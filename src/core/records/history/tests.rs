@@ -196,6 +196,7 @@ pub(in crate::records) fn event(n: u64) -> RunEvent {
         agent: Some(MemberId::new(format!("agent-{}", n % 5)).unwrap()),
         exit_code: Some(i32::try_from(n % 256).unwrap()),
         killed_listeners: Vec::new(),
+        service_failure: None,
         revision: None,
         revision_number: None,
         unknown: UnknownFields::default(),

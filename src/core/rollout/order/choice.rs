@@ -191,9 +191,10 @@ impl<'a> Chooser<'a> {
         Some(choice)
     }
 
-    /// Returns the response or fallback for a query from [`DependencyNode::listed_instances`].
+    /// Returns the result that has the [`DependencyNode::listed_instances`] of a query.
     fn result(&self, node: &'a DependencyNode, query: &Query) -> &'a QueryResult {
-        node.fallbacks.get(query).map_or_else(|| &self.results[query], |fallback| &fallback.result)
+        let listing = node.failing.listing(query).or_else(|| node.fallbacks.get(query));
+        listing.map_or_else(|| &self.results[query], |listing| &listing.result)
     }
 
     /// Whether a query is failing, or the task falls back for it.

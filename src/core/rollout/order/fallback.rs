@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
+use super::Listing;
 use super::choice::sort;
-use crate::definition::{Data, Instance, Query, QueryResult};
+use crate::definition::{Instance, Query};
 use crate::rollout::instances::Instances;
 use crate::rollout::progress::InstancesByQuery;
 
@@ -23,18 +24,11 @@ pub(in crate::rollout) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5)
 pub(super) struct Fallbacks {
     /// When each query falls back, unless it fails earlier.
     deadlines: BTreeMap<Query, Duration>,
-    active: BTreeMap<Query, Fallback>,
-}
-
-/// The last applied instances of one query, in the forms for ordering and for runs.
-#[derive(Debug)]
-pub(super) struct Fallback {
-    pub(super) instances: Instances,
-    pub(super) result: QueryResult,
+    active: BTreeMap<Query, Listing>,
 }
 
 impl Fallbacks {
-    pub(super) fn get(&self, query: &Query) -> Option<&Fallback> {
+    pub(super) fn get(&self, query: &Query) -> Option<&Listing> {
         self.active.get(query)
     }
 
@@ -56,8 +50,7 @@ impl Fallbacks {
             let previous = old.get(query).map(|it| &it.result);
             // A fault clears just before the first response arrives, so only a response stops a fallback.
             if previous.is_some() || is_failing(query) || deadline <= now {
-                let result = QueryResult::new(Arc::new(Data::Services(Arc::clone(&instances.list))), previous);
-                self.active.insert(query.clone(), Fallback { instances, result });
+                self.active.insert(query.clone(), Listing::new(instances, previous));
             } else {
                 self.deadlines.insert(query.clone(), deadline);
             }

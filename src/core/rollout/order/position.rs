@@ -30,6 +30,7 @@ pub(super) struct ChainPosition {
     pub(super) exports_outputs: bool,
     pub(super) is_pool: bool,
     pub(super) keeps_instances: bool,
+    pub(super) per_service: bool,
     pub(super) min_instances: usize,
     pub(super) remove_within: Option<Duration>,
 }
@@ -53,6 +54,7 @@ pub(super) fn chain_positions(
             queries: tracked_queries(task),
             is_pool: is_pool(task),
             keeps_instances: task.run.keeps_instances,
+            per_service: task.run.per_service,
             exports_outputs: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
             remove_within: task.run.rollout.remove_within,
@@ -91,6 +93,7 @@ fn tracked_queries(task: &TaskSpec) -> Vec<Query> {
 
 /// Whether a task needs a position even if no other task depends on it.
 pub(super) fn needs_position(task: &TaskSpec) -> bool {
-    let needs_applied_instances = task.is_pool() || task.run.lists_changes || task.run.keeps_instances;
+    let needs_applied_instances =
+        task.is_pool() || task.run.lists_changes || task.run.keeps_instances || task.run.per_service;
     task.run.rollout.outputs || task.depends_on().next().is_some() || needs_applied_instances
 }

@@ -191,6 +191,7 @@ mod tests {
             outputs: None,
             hashes: None,
             keeps_baseline: false,
+            failed_services: None,
             unknown,
         }
     }

@@ -8,6 +8,7 @@ use super::{BufferState, Run, RunPhase, TaskState};
 use crate::definition::Query;
 use crate::definition::spec::Work;
 use crate::hold::Hold;
+use crate::rollout::RolloutOrder;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{
@@ -20,7 +21,7 @@ const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel on
 
 impl TaskState {
     /// Builds the task's status report.
-    pub(in crate::task) fn report(&self, holds: &[Hold], next: Option<Next>) -> TaskReport {
+    pub(in crate::task) fn report(&self, holds: &[Hold], next: Option<Next>, order: &RolloutOrder) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
             Work::Terraform(work) => {
@@ -53,17 +54,22 @@ impl TaskState {
             stale_sites: self.stale_sites.clone(),
             conflicts: self.conflicts.all().to_vec(),
             killed_listeners: self.history.killed_listeners(),
+            service_failures: order.service_failures(self.name()).cloned(),
+            services_with_kept_failing: order.services_with_kept_failing(self.name()).cloned().collect(),
             applied_instances: self.count_with_kept.or(applied.filter(|_| uses_instances).map(BTreeSet::len)),
             discovered_instances: self.discovered_instances,
         }
     }
 
-    /// Returns the CTS-compatible status. While a revision is rejected, a successful run of the previous revision does
-    /// not make the task successful.
+    /// Returns the CTS-compatible status. A successful run does not make the task successful if it used the previous
+    /// revision because the latest is rejected, or if it failed for some services.
     fn status(&self) -> Status {
-        let is_rejected = self.obstacles.iter().any(|it| it.kind == ObstacleKind::RevisionRejected);
+        let is_incomplete = self
+            .obstacles
+            .iter()
+            .any(|obstacle| matches!(obstacle.kind, ObstacleKind::RevisionRejected | ObstacleKind::FailedServices));
         match self.history.status() {
-            Status::Successful if is_rejected => Status::Errored,
+            Status::Successful if is_incomplete => Status::Errored,
             status => status,
         }
     }

@@ -91,7 +91,7 @@ impl TaskState {
     /// Returns when to retry a task whose latest run failed. If the clock was set back, this is at most one retry delay
     /// from now.
     fn retry_due(&self, holds: &[Hold], at: Moment) -> Option<Moment> {
-        let failed_event = self.history.latest().filter(|event| event.is_failure())?;
+        let failed_event = self.history.latest().filter(|event| event.needs_retry())?;
         let has_lost_apply = holds.iter().any(|it| it.reason == Reason::LostApply && it.run == Some(failed_event.id));
         let failures = FailureStreak { has_lost_apply, ..self.failures_since_outage() };
         let wait = if self.has_failed_in_vault_outage() {
@@ -108,9 +108,9 @@ impl TaskState {
         let is_before_end = |event: &RunEvent| {
             Some(event.id) == self.schedule.last_run_in_device_outage || self.is_last_of_vault_outage(event)
         };
-        let events = self.history.since_success().take_while(|event| !is_before_end(event));
+        let events = self.history.since_full_success().take_while(|event| !is_before_end(event));
         let (mut streak, mut is_later_retry) = (FailureStreak::default(), false);
-        for event in events.filter(|event| event.is_failure()) {
+        for event in events.filter(|event| event.needs_retry()) {
             streak.runs += 1;
             streak.retries += u32::from(is_later_retry);
             is_later_retry = event.has_trigger(Trigger::Retry);

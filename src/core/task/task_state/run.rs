@@ -90,6 +90,8 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) executor: Option<MemberId>,
     /// The exit code of the attempt's last process.
     pub(in crate::task) exit_code: Option<i32>,
+    /// See [`RunEvent::service_failure`].
+    pub(in crate::task) service_failure: Option<String>,
     pub(in crate::task) revision: Option<crate::revision::RevisionId>,
     pub(in crate::task) revision_number: Option<u64>,
 }
@@ -146,6 +148,7 @@ impl Run {
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
             killed_listeners: self.killed_listeners.clone(),
+            service_failure: self.attempt.service_failure.clone(),
             revision: self.attempt.revision,
             revision_number: self.attempt.revision_number,
             ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.started_at)

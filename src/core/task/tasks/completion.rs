@@ -55,7 +55,14 @@ impl AttemptCompletion<'_> {
             Outcome::Interrupted(_) => Effect::None,
             _ => Effect::Untouched,
         };
-        order.end_attempt(self.task_state.name(), run.id, effect);
+        let task = self.task_state.name().clone();
+        order.end_attempt(&task, self.run, effect);
+        // The guard baseline of a failed service does not move.
+        if let Some(run) = self.task_state.run.as_mut().filter(|run| run.attempt.service_failure.is_some())
+            && self.kept_inputs.is_none()
+        {
+            run.attempt.basis.instances = Some(order.last_applied_names(&task));
+        }
     }
 
     /// Finishes the run or schedules its next attempt, depending on the outcome.
@@ -124,7 +131,9 @@ impl AttemptCompletion<'_> {
     fn finish_applied(&mut self) {
         let has_corrected = self.task_state.run.as_ref().is_some_and(|run| run.corrects_drift);
         self.task_state.history.sync_mut().needs_address_check = shared_address::may_be_deleted(self.task_state);
-        self.finish_succeeded(RunResult::Success, "run succeeded".to_owned());
+        let failure = self.task_state.run.as_ref().and_then(|run| run.attempt.service_failure.as_ref());
+        let exception = failure.map(|failure| format!(", but {failure}")).unwrap_or_default();
+        self.finish_succeeded(RunResult::Success, format!("run succeeded{exception}"));
         let TaskState { history, definition, .. } = &mut *self.task_state;
         if has_corrected && history.latest().is_some_and(|event| !restarts_drift_interval(&definition.spec, event)) {
             history.record_no_drift(self.run, self.at.wall);
@@ -301,6 +310,11 @@ impl AttemptCompletion<'_> {
         let kind = task_state.run.as_ref().map(|run| run.kind);
         let is_first_apply = kind == Some(RunKind::FirstApply);
         let (result, error) = outcome.result();
+        // `-once` has no retry that could repair the failed services.
+        let outcome = match task_state.run.as_ref().and_then(|run| run.attempt.service_failure.clone()) {
+            Some(failure) if self.scheduler.only_one_offs => Outcome::Failure(failure),
+            _ => outcome,
+        };
         match &outcome {
             _ if kind == Some(RunKind::Terraform) => {
                 let event = task_state.run.take().map(|run| run.event(result, error, at.wall));

@@ -6,7 +6,7 @@ use quorate_proto::MemberId;
 use crate::definition::Fingerprint;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::rollout::{Outputs, RolloutOrder, Targets};
+use crate::rollout::{FailedServices, Outputs, RolloutOrder, Targets};
 use crate::task::task_state::ApprovalUse;
 use crate::task::task_states::TaskStates;
 use crate::task::{Moment, RunId, TaskName};
@@ -66,6 +66,14 @@ impl RunHandler<'_> {
     pub(crate) fn record_killed_listeners(&mut self, listeners: Vec<String>) {
         if let Some(run) = self.task_states.run_mut(self.id) {
             run.killed_listeners = listeners;
+        }
+    }
+
+    /// Records the services for which the attempt failed, just before it finishes as a success.
+    pub(crate) fn record_failed_services(&mut self, task: &TaskName, failed: FailedServices) {
+        if let Some(run) = self.task_states.run_mut(self.id) {
+            run.attempt.service_failure = Some(failed.failures.summary());
+            self.order.record_failed_services(task, self.id, failed);
         }
     }
 

@@ -235,7 +235,8 @@ impl WaitHandler<'_> {
             },
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
-            has_key_conflict: task_state.conflicts.obstacle().is_some(),
+            is_incomplete: task_state.conflicts.obstacle().is_some()
+                || order.service_failures(task_state.name()).is_some(),
             may_have_diverged: self.may_have_diverged(task_state),
             is_untriggered: is_in_sync && !has_inputs,
             inputs_captured_at: applied.inputs_taken_at(),

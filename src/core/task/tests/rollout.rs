@@ -9,6 +9,7 @@ mod order;
 mod order_only;
 mod outages;
 mod outputs;
+mod per_service;
 mod pools;
 mod repeats;
 mod stalls;

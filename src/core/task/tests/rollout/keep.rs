@@ -444,7 +444,7 @@ fn on_nodes(text: &str) -> Data {
 }
 
 impl World {
-    fn guard(&self) -> String {
+    pub(super) fn guard(&self) -> String {
         self.obstacle("lb", ObstacleKind::Guard).text
     }
 }

@@ -1,0 +1,313 @@
+//! Tasks with `per_service`: the failing instances that they keep, and the services that their commands report.
+
+use std::sync::Arc;
+
+use super::wait::{name, question};
+use super::*;
+use crate::definition::Query;
+use crate::definition::consul_query::RegexpQuery;
+use crate::rollout::FailedServices;
+use crate::rollout::device::InstanceState;
+use crate::rollout::wait::Goal;
+use crate::task::next::NextAction;
+use crate::task::report::Status;
+
+const KEEP_SECONDS: f64 = 300.0;
+
+#[test]
+fn failing_instances_leave_only_while_half_of_their_service_passes() {
+    let mut world = applied(vec![balancer()], &["web-1", "web-2", "web-3", "web-4", "api-1"]);
+    world.catalog(&["web-2", "web-3", "web-4", "api-1"], &["web-1"]);
+    assert_eq!(world.applies(), ["lb: api-1 web-2 web-3 web-4"]);
+    world.catalog(&["web-3", "web-4", "api-1"], &["web-1", "web-2"]);
+    assert_eq!(world.applies(), ["lb: api-1 web-3 web-4"]);
+    world.catalog(&["web-4", "api-1"], &["web-1", "web-2", "web-3"]);
+    world.catalog(&[], &["web-1", "web-2", "web-3", "web-4", "api-1", "new-1"]);
+    world.pass(10.0 * KEEP_SECONDS);
+    assert_eq!((world.applies(), world.reason("lb")), (vec![], None));
+    assert_eq!(world.report("lb").services_with_kept_failing, ["api", "web"]);
+    assert_eq!(world.notifications, [""; 0]);
+
+    world.catalog(&["web-1", "api-1"], &["web-2", "web-3", "web-4"]);
+    assert_eq!(world.applies(), ["lb: api-1 web-1 web-3 web-4"]);
+    world.catalog(&["web-1", "web-2", "api-1"], &["web-3", "web-4"]);
+    assert_eq!(world.applies(), ["lb: api-1 web-1 web-2"]);
+    assert_eq!(world.report("lb").services_with_kept_failing, [""; 0]);
+}
+
+#[test]
+fn a_kept_instance_leaves_after_five_minutes_in_which_another_always_passed() {
+    let mut world = applied(vec![balancer()], &["web-1", "web-2", "web-3"]);
+    world.catalog(&["web-1"], &["web-2", "web-3"]);
+    world.pass(KEEP_SECONDS - 1.0);
+    world.catalog(&[], &["web-1", "web-2", "web-3"]);
+    world.catalog(&["web-1"], &["web-2", "web-3"]);
+    world.pass(KEEP_SECONDS - 1.0);
+    assert_eq!(world.applies(), [""; 0], "the service had no passing instance for a moment");
+
+    world.fail_over(2);
+    world.catalog(&["web-1"], &["web-2", "web-3"]);
+    world.pass(KEEP_SECONDS - 1.0);
+    assert_eq!(world.applies(), ["lb: web-1 web-2 web-3"], "a failover restarts the time");
+    world.pass(1.0);
+    assert_eq!(world.applies(), ["lb: web-1"]);
+}
+
+#[test]
+fn service_names_are_compared_without_case_and_maintenance_is_not_counted() {
+    let mut world = applied(vec![balancer()], &["web-1", "Web-2", "WEB-3", "web-4"]);
+    let in_maintenance = |id| Instance { status: "maintenance".to_owned(), ..passing(id) };
+    world.respond(vec![passing("web-1"), failing("Web-2"), in_maintenance("WEB-3"), in_maintenance("web-4")]);
+    assert_eq!(world.applies(), ["lb: web-1"]);
+}
+
+#[test]
+fn a_kept_instance_is_as_last_applied_and_is_a_pending_removal() {
+    let with_weight = |weight: &str, instance| Instance {
+        meta: Arc::new([("weight".to_owned(), weight.to_owned())].into()),
+        ..instance
+    };
+    let mut world = site(vec![balancer()], 0);
+    world.respond(vec![with_weight("7", passing("web-1"))]);
+    world.applies();
+    world.respond(vec![passing("api-1"), with_weight("0", failing("web-1"))]);
+    assert_eq!(world.starts[0].inputs.data[&query(true)].instances()[1], with_weight("7", passing("web-1")));
+    world.applies();
+    let list = world.tasks.waits().instances("lb", 10).instances;
+    assert_eq!((list[0].0, list[0].1.id.as_str()), (InstanceState::PendingRemoval, "web-1"));
+    assert_eq!((world.is_done(Goal::Removed(name("web-1"))), world.is_done(Goal::Applied)), (false, true));
+}
+
+#[test]
+fn a_kept_instance_leaves_at_once_if_it_is_gone_or_another_gets_its_address() {
+    let at_old_address = |instance| Instance { address: "web-1".to_owned(), ..instance };
+    let moved = Instance { port: 9, ..failing("web-1") };
+    for (instances, expected) in [
+        (vec![], "lb: web-2"),
+        (vec![Instance { status: "maintenance".to_owned(), ..failing("web-1") }], "lb: web-2"),
+        (vec![moved], "lb: web-2"),
+        (vec![failing("web-1"), at_old_address(passing("api-1"))], "lb: api-1 web-2"),
+        (vec![failing("web-1"), at_old_address(failing("api-1"))], "lb: web-2"),
+    ] {
+        let mut world = applied(vec![balancer()], &["web-1", "web-2"]);
+        world.catalog(&[], &["web-1", "web-2"]);
+        world.respond([instances, vec![failing("web-2")]].concat());
+        assert_eq!(world.applies(), [expected]);
+    }
+}
+
+#[test]
+fn an_address_that_was_already_shared_displaces_nothing() {
+    let at_same_address = |instance| Instance { address: "web-1".to_owned(), ..instance };
+    for other in [at_same_address(passing("www-1")), at_same_address(failing("dead-1"))] {
+        let mut world = site(vec![balancer()], 0);
+        world.respond(vec![passing("web-1"), other.clone()]);
+        world.applies();
+        world.respond(vec![failing("web-1"), other]);
+        assert_eq!((world.applies(), world.reason("lb")), (vec![], None));
+    }
+}
+
+#[test]
+fn an_earlier_task_retains_kept_instances_and_stays_in_sync() {
+    let mut tasks = behind_firewall();
+    tasks[1].run.rollout.remove_within = Some(Duration::from_secs(30));
+    let mut world = applied(tasks, &["web-1", "web-2", "web-3"]);
+    world.catalog(&["web-1"], &["web-2", "web-3"]);
+    world.pass(KEEP_SECONDS - 1.0);
+    assert_eq!((world.applies(), world.reason("fw"), world.reason("lb")), (vec![], None, None));
+    world.pass(1.0);
+    assert_eq!(world.applies()[..2], ["lb: web-1", "fw: web-1"]);
+}
+
+#[test]
+fn guards_count_kept_instances_as_present() {
+    for keeps_instances in [false, true] {
+        let mut task = balancer();
+        task.guards = Guards { min_instances: Some(2), max_change_percent: Some(50) };
+        task.run.keeps_instances = keeps_instances;
+        let mut world = applied(vec![task], &["web-1", "web-2", "web-3"]);
+        world.catalog(&["api-1"], &["web-1", "web-2", "web-3"]);
+        assert_eq!((world.applies(), world.reason("lb")), (vec!["lb: api-1 web-1 web-2 web-3".to_owned()], None));
+        world.catalog(&["api-1"], &[]);
+        assert_eq!(world.reason("lb"), Some("guard"));
+    }
+}
+
+#[test]
+fn the_default_guard_does_not_take_kept_instances_for_deregistered() {
+    let mut world = applied(vec![balancer()], &["web-1"]);
+    world.catalog(&[], &["web-1"]);
+    world.fail_over(2);
+    world.catalog(&[], &[]);
+    assert_eq!((world.applies(), world.reason("lb")), (vec![], Some("guard")));
+}
+
+#[test]
+fn a_report_confirms_the_changes_of_all_other_services() {
+    let mut world = applied(vec![balancer()], &["shop-1", "shop-2", "web-1", "web-2"]);
+    world.catalog(&["shop-2", "shop-3", "web-2", "web-3"], &[]);
+    for epoch in [2, 3] {
+        world.report_failed("SHOP");
+        let waits = [Goal::Added(name("web-3")), Goal::Removed(name("web-1")), Goal::Added(name("shop-2"))];
+        assert_eq!(waits.map(|goal| world.is_done(goal)), [true; 3]);
+        let waits = [Goal::Added(name("shop-3")), Goal::Removed(name("shop-1")), Goal::Applied];
+        assert_eq!(waits.map(|goal| world.is_done(goal)), [false; 3]);
+        assert_eq!((world.reason("lb"), world.report("lb").status), (Some("failed-services"), Status::Errored));
+
+        world.fail_over(epoch);
+        world.catalog(&["shop-2", "shop-3", "web-2", "web-3"], &[]);
+        assert_eq!(world.starts[0].skip_if_fingerprint, None);
+    }
+    world.applies();
+    assert!(world.is_done(Goal::Applied) && world.is_done(Goal::Removed(name("shop-1"))));
+    assert_eq!((world.reason("lb"), world.report("lb").service_failures), (None, None));
+}
+
+#[test]
+fn a_report_is_retried_with_a_growing_backoff_and_notifies_as_behind() {
+    let mut world = applied(vec![balancer()], &["shop-1", "web-1"]);
+    world.catalog(&["shop-2", "web-1"], &[]);
+    for seconds in [10.0, 20.0, 40.0, 80.0, 160.0, 300.0] {
+        world.report_failed("shop");
+        let next = world.report("lb").next.unwrap();
+        assert_eq!((next.action, next.at), (NextAction::Retry, Some(world.in_seconds(seconds))));
+        world.pass(seconds - 1.0);
+        assert_eq!(world.starts, []);
+        world.pass(1.0);
+        assert_eq!((world.starts[0].trigger, world.starts[0].attempt), (Trigger::Retry, 0));
+    }
+    world.applies();
+    assert_eq!(world.notifications, ["failed-services", "in-sync"]);
+    assert!(world.events("lb").iter().all(RunEvent::is_success));
+}
+
+#[test]
+fn a_repeat_that_reports_a_service_has_an_event() {
+    let mut task = balancer();
+    task.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: true });
+    let mut world = applied(vec![task], &["shop-1", "web-1"]);
+    world.pass(5.0);
+    world.report_failed("shop");
+    assert_eq!(world.events("lb")[0].service_failure.as_deref(), Some("the command failed for shop"));
+    world.pass(5.0);
+    world.applies();
+    assert_eq!((world.events("lb")[0].needs_retry(), world.reason("lb")), (false, None));
+}
+
+#[test]
+fn the_changes_of_a_reported_service_are_listed_again() {
+    let mut task = balancer();
+    task.run.lists_changes = true;
+    let mut world = applied(vec![task], &["shop-1", "web-1"]);
+    world.catalog(&["shop-2", "web-2"], &[]);
+    world.report_failed("shop");
+    world.pass(10.0);
+    let changes = world.starts[0].instance_changes.clone().unwrap();
+    let ids = [&changes.added, &changes.removed].map(|list| list.iter().map(|it| &it.instance.id).collect::<Vec<_>>());
+    assert_eq!(ids, [["shop-2"], ["shop-1"]]);
+}
+
+#[test]
+fn a_chain_waits_only_for_the_reported_service() {
+    let mut world = applied(behind_firewall(), &["shop-1", "shop-2", "web-1", "web-2"]);
+    world.catalog(&["shop-2", "web-2"], &[]);
+    world.report_failed("shop");
+    assert_eq!(world.applies()[0], "fw: shop-1 shop-2 web-2");
+}
+
+#[test]
+fn the_guard_baseline_moves_for_all_other_services() {
+    let mut task = balancer();
+    task.guards.max_change_percent = Some(50);
+    let mut world = applied(vec![task], &["shop-1", "shop-2", "web-1", "web-2"]);
+    world.catalog(&["shop-2", "shop-3", "web-2", "web-3"], &[]);
+    world.report_failed("shop");
+    world.catalog(&["shop-3", "web-3"], &[]);
+    assert!(world.guard().starts_with("3 of 4 previously applied"), "{}", world.guard());
+    world.catalog(&["shop-1", "web-3"], &[]);
+    assert_eq!(world.applies(), ["lb: shop-1 web-3"]);
+}
+
+fn query(includes_failing: bool) -> Query {
+    RegexpQuery { includes_failing, ..RegexpQuery::default() }.into()
+}
+
+fn on_all_services(name: &str, per_service: bool) -> TaskSpec {
+    let query = RegexpQuery { includes_failing: per_service, ..RegexpQuery::default() };
+    let services = Services::Regexp { query, meta: BTreeMap::new() };
+    let mut task = TaskSpec { condition: Condition::Services { services, use_as_module_input: true }, ..command(name) };
+    task.run.per_service = per_service;
+    task
+}
+
+fn balancer() -> TaskSpec {
+    on_all_services("lb", true)
+}
+
+fn behind_firewall() -> Vec<TaskSpec> {
+    let mut balancer = balancer();
+    balancer.run.rollout.after.insert("fw".into());
+    vec![on_all_services("fw", false), balancer]
+}
+
+/// Creates a leader whose tasks have applied these instances.
+fn applied(tasks: Vec<TaskSpec>, ids: &[&str]) -> World {
+    let mut world = site(tasks, 0);
+    world.catalog(ids, &[]);
+    world.applies();
+    world
+}
+
+/// Returns an instance of the service that its ID starts with. The ID is also its address.
+fn passing(id: &str) -> Instance {
+    Instance {
+        id: id.to_owned(),
+        name: id.split('-').next().unwrap().to_owned(),
+        address: id.to_owned(),
+        status: "passing".to_owned(),
+        ..Instance::default()
+    }
+}
+
+fn failing(id: &str) -> Instance {
+    Instance { status: "critical".to_owned(), ..passing(id) }
+}
+
+impl World {
+    fn catalog(&mut self, passing_ids: &[&str], failing_ids: &[&str]) {
+        self.respond(
+            passing_ids.iter().copied().map(passing).chain(failing_ids.iter().copied().map(failing)).collect(),
+        );
+    }
+
+    /// Responds to both queries, as Consul does with and without `passing`.
+    fn respond(&mut self, mut instances: Vec<Instance>) {
+        instances.sort();
+        let passing: Vec<_> = instances.iter().filter(|instance| instance.status == "passing").cloned().collect();
+        self.data(&query(false), Data::Services(passing.into()));
+        self.data(&query(true), Data::Services(instances.into()));
+    }
+
+    /// Finishes all runs successfully. Returns each one's task and instance IDs.
+    fn applies(&mut self) -> Vec<String> {
+        self.apply_all().iter().map(|run| run.replace(":0", "").replacen(' ', ": ", 1)).collect()
+    }
+
+    /// Finishes the balancer's run with a report of this service.
+    fn report_failed(&mut self, service: &str) {
+        let stdout = format!("quorate-failed-services: {{\"{service}\": \"rejected\"}}");
+        let report = FailedServices::parse(&stdout, [], str::to_owned).unwrap();
+        let start = self.starts.iter().find(|start| start.task == "lb").unwrap();
+        self.tasks.run(start.run).record_failed_services(&start.task, report);
+        self.end("lb", Outcome::Success);
+    }
+
+    fn is_done(&mut self, goal: Goal) -> bool {
+        self.pass(0.5);
+        let request = question(goal, &["lb"]);
+        self.tasks.waits().poll(&request, self.now).unwrap();
+        self.tasks.waits().record_fresh(&query(true), self.now.mono);
+        self.tasks.waits().poll(&request, self.now).unwrap().is_done()
+    }
+}
