@@ -33,6 +33,11 @@ class Master:
             return int(found[1])
         raise OSError("HAProxy has no worker")
 
+    def reloads(self) -> int:
+        """Includes the rejected ones. Waits while the master reloads."""
+        found = until("the master responds", lambda: re.search(r"master +(\d+)", self.send("show proc")), limit=LIMIT)
+        return int(found[1])
+
     def reload(self, trigger: Callable[[], object]) -> None:
         before = self.worker()
         trigger()
