@@ -301,6 +301,7 @@ class Checks:
         for _ in range(3):
             outcome = self.sync(catalog, trigger="request")
         del reported[names[-1]]
+        reported[names[0]] = f"{names[0]}.http"
         self.expect("later attempts reach the good one", outcome, {names[-1]: {1}}, None, reported)
 
     def reject_servers(self) -> None:
