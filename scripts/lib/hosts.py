@@ -19,9 +19,10 @@ SCP = """to=${*: -1}; host=${to%%:*}; path=${to#*:}
 [[ $path = /* ]] || path=/root/$path
 exec cp "${@:1:$#-1}" "/proc/$(cat "$HOME/hosts/${host#root@}.pid")/root$path"
 """
-# Starts or restarts the unit's command as the unit's user, and returns when the agent listens.
+# Starts or restarts the unit's command as the unit's user, and returns when the agent listens. Queries fail.
 SYSTEMCTL = """setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quorate.service; }
 starts() { grep -c 'the HTTP API listens' /agent.log; }
+case $1 in enable | start | restart) ;; *) exit 1 ;; esac
 if [ "$1" = restart ]; then kill "$(cat /agent.pid)" && tail -s 0.1 --pid "$(cat /agent.pid)" -f /dev/null; fi
 for name in $(setting RuntimeDirectory); do
     export RUNTIME_DIRECTORY=/run/$name
