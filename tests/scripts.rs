@@ -33,18 +33,13 @@ fn haproxy_guide() {
 }
 
 #[test]
-fn haproxy_fleet() {
-    passes("scripts/suites/haproxy --fleet");
+fn haproxy_catalog() {
+    passes("scripts/suites/haproxy --catalog");
 }
 
 #[test]
 fn failover_drill() {
     passes("scripts/suites/haproxy --drill");
-}
-
-#[test]
-fn fleet_generator() {
-    passes("scripts/suites/haproxy --only-generator");
 }
 
 #[test]

@@ -41,6 +41,9 @@ class Master:
     def reload(self, trigger: Callable[[], object]) -> None:
         before = self.worker()
         trigger()
+        self.await_new_worker(before)
+
+    def await_new_worker(self, before: int) -> None:
         until("HAProxy has a new worker", lambda: self.worker() != before, limit=LIMIT)
 
     def statistics(self, backend: str = "web") -> dict[str, dict[str, str]]:

@@ -14,9 +14,8 @@ from .traffic import WebServer, sample
 
 CONSUL = Api("127.0.0.1:8500")
 BACKEND_FILE = "/etc/haproxy/backends/web.cfg"
-# The sections with commands. fleet.py follows the second list.
+# The sections with commands.
 SETUP = ["Set up HAProxy's machine", "Check the configuration", "Start the task"]
-FLEET = ["Many services", "Add a service", "Remove a service"]
 # Mocks systemctl. It runs HAProxy with the commands and variables of the unit that Debian installed.
 SYSTEMCTL = r"""#!/bin/bash -e
 touch "/run/$2.pid"
@@ -100,6 +99,9 @@ class Balancer(Host):
     def path(self, path: str) -> Path:
         return Path(f"/proc/{self.pid}/root{path}")
 
+    def reload(self) -> None:
+        self.master.reload(lambda: self.run("systemctl reload haproxy"))
+
     def logins(self) -> int:
         return self.log.read_text().count("Accepted publickey")
 
@@ -162,22 +164,21 @@ class Site:
         """A file on HAProxy's machine."""
         return self.balancer.path(path)
 
-    def follow(self, page: str, script: Path, routing: str = "") -> None:
-        """Follows the page up to its section on many services. `routing` is added to the frontend."""
+    def follow(self, page: str, script: Path) -> None:
         shutil.copy(script, "quorate-haproxy")
         names = ["edge/shared/lb.hcl", "tasks/lb.hcl", "haproxy.cfg", "web.cfg"]
         for name, text in zip(names, sections(page, "hcl|haproxy")["Write the files"], strict=True):
             check(f"as `{name}`" in Path(page).read_text(), f"the page says to save {name}")
-            Path(name).write_text(text + routing if name == "haproxy.cfg" else text)
+            Path(name).write_text(text)
         commands = sections(page, "sh")
-        check(list(commands) == SETUP + FLEET, "every shell block of the page has a test", list(commands))
+        check(list(commands) == SETUP, "every shell block of the page has a test", list(commands))
         printed = "".join(execute(block) for heading in SETUP for block in commands[heading])
         [output] = sections(page, "text")["Start the task"]
         check(output in printed, "the commands print the page's output", printed)
         self.await_pool()
 
     def reload(self) -> None:
-        self.master.reload(lambda: self.balancer.run("systemctl reload haproxy"))
+        self.balancer.reload()
 
     def restart(self) -> None:
         self.balancer.run("systemctl restart haproxy")

@@ -1,4 +1,0 @@
-target "{{balancer}}" {
-  check        = "{{ssh_endpoint}}"
-  max_parallel = 4
-}
