@@ -203,6 +203,10 @@ class Checks:
         }.items():
             write_template("default", text)
             self.expect(f"a template with {how} has the same text", self.sync(service("web", 1)), {"web": {1}})
+        reported = {write_template("default", ""): "is empty"}
+        self.expect("an emptied template changes no text", self.sync(service("web", 2)), {"web": {2}}, 0, reported)
+        write_template("default", DEFAULT)
+        self.sync(service("web", 1))
         write_template("whole", "backend svc.{{service}}\n" + DEFAULT)
         write_template("two", DEFAULT + "frontend more\n")
         write_template("server", "    server 127.0.1.9:80 127.0.1.9:80\n")
