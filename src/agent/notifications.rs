@@ -524,7 +524,9 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
         }
         TaskEventKind::Behind(behind, next) => {
             let warning = behind.warning.as_ref()?;
-            let id = format!("behind-{task}-{}-{}", warning.reason, warning.since.time().timestamp_micros());
+            let services = warning.failed_services.iter().copied().reduce(u64::wrapping_add);
+            let services = services.map(|hash| format!("-{hash:x}")).unwrap_or_default();
+            let id = format!("behind-{task}-{}-{}{services}", warning.reason, warning.since.time().timestamp_micros());
             let format_time = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
             let reason = next.advice_for(&behind.reason);
             let resume_note = reason

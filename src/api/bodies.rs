@@ -621,6 +621,9 @@ pub struct ActiveRunBody {
     /// The cause from `error`, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
+    /// With `per_service`: a warning that names the services for which a successful run failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_failure: Option<String>,
     /// The epoch under which it ran.
     pub epoch: u64,
     /// The trigger.

@@ -94,6 +94,9 @@ fn render(runs: &[RunBody], now: DateTime<FixedOffset>, view: View) -> String {
         if let Some(error) = run.error_summary.as_ref().filter(|error| error_above != Some(*error)) {
             table.note(Style::Dim, error, ERROR_LINES);
         }
+        if let Some(failure) = &run.service_failure {
+            table.note(Style::Warn, failure, ERROR_LINES);
+        }
         error_above = run.error_summary.as_ref();
     }
     table.append_column("CHANGES", runs.iter().map(|run| plain(changes(run))).collect());

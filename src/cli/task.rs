@@ -398,6 +398,9 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
         if let Some(changes) = run.changes.as_ref().filter(|it| !it.resources.is_empty() || it.more_resources > 0) {
             runs.note(Style::Dim, &format!("resources: {}", changes.summary.text), 1);
         }
+        if let Some(failure) = &run.service_failure {
+            runs.note(Style::Warn, failure, usize::MAX);
+        }
         let Some(error) = run.error.as_deref().filter(|_| !is_repeated) else { continue };
         let is_hold = task.holds.iter().any(|hold| hold.held && error.contains(&hold.text));
         let cause = if is_hold { "the task is held".to_owned() } else { error_summary::summarize(error) };

@@ -6,6 +6,7 @@ pub mod cron;
 mod data;
 mod drift;
 pub mod duration;
+mod failed_services;
 pub(crate) mod fingerprint;
 mod inherited;
 mod pod;
@@ -22,6 +23,7 @@ pub mod spec;
 
 pub use cron::{Cron, CronError};
 pub use data::{Attribute, Data, Instance, Presence, ResponseInfo};
+pub use failed_services::{FailedServices, ServiceFailures};
 pub use fingerprint::{Fingerprint, MODULE_HASH_LEN};
 pub use pod::{PodEndpoint, PodEndpoints};
 pub use query::{InventoryQuery, Query, QueryFault, Selector, Site, SourceId};

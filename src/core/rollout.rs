@@ -7,7 +7,6 @@
 //! | `window` | when a task may apply |
 //! | [`chain`] | how tasks depend on each other, and whether those dependencies are valid |
 //! | `progress` | what a chained task has applied, as stored by the cluster |
-//! | `failed_services` | for which services the command of a task with `per_service` failed |
 //! | `order` | which instances and outputs a chained task receives, and when another task triggers it |
 //! | [`device`] | which instances a task's device has |
 //! | [`preview`] | how a plan describes the instances that a run would add and remove |
@@ -17,7 +16,6 @@
 
 pub mod chain;
 pub mod device;
-mod failed_services;
 mod instances;
 mod order;
 mod outputs;
@@ -31,7 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
 
-pub use self::failed_services::{FailedServices, ServiceFailures};
 pub(crate) use self::order::KeptInstances;
 pub use self::order::{ChangedInputs, ChangedInstance, DeferredChanges, InstanceChanges, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};

@@ -95,6 +95,7 @@ fn a_broken_check_keeps_its_instances_and_is_a_warning() {
         let (_, text) = balancer.run(command);
         assert!(text.contains("keeps the failing instances of web,"), "{command}: {text}");
     }
+    assert!(balancer.succeed("instance show web-1").contains("kept, because fewer than half"));
 }
 
 #[test]
@@ -114,9 +115,13 @@ fn a_report_fails_only_its_services_and_readers_get_only_their_names() {
         assert!(text.contains("Shop") && !text.contains("wrong password"), "{command}: {text}");
     }
     assert!(balancer.succeed("task run -wait lb").contains("Warning: 'lb': the command failed for /etc/a.cfg, Shop"));
-    let edited = task("lb", "per_service = true\ndescription = \"edited\"");
-    let edited = edited.lines().filter(|line| !line.contains("run_env")).collect::<Vec<_>>().join("\n");
-    balancer.files.file("lb.hcl", with_dir(&balancer.files, &edited).replace("\"lb\"", "\"other\""));
+    assert!(balancer.succeed("runs").contains("the command failed for /etc/a.cfg, Shop"));
+    balancer.succeed("task disable lb");
+    assert!(balancer.succeed("task enable -auto-approve lb").contains("Warning: 'lb': failed for /etc/a.cfg"));
+    // Only the agent's files may set `run_env`.
+    let other = task("other", "per_service = true");
+    let other = other.lines().filter(|line| !line.contains("run_env")).collect::<Vec<_>>().join("\n");
+    balancer.files.file("lb.hcl", with_dir(&balancer.files, &other));
     let deployment = balancer.succeed(&with_dir(&balancer.files, "task deploy -auto-approve -task-file DIR/lb.hcl"));
     assert!(deployment.contains("Warning: 'other': failed for /etc/a.cfg: line 3"), "{deployment}");
 

@@ -41,8 +41,8 @@ impl PerServiceBody {
     pub fn kept_warning(&self) -> Option<String> {
         (!self.kept_failing.is_empty()).then(|| {
             format!(
-                "it keeps the failing instances of {}, because fewer than half pass their checks. Fix the checks, or \
-                 deregister the instances",
+                "it keeps the failing instances of {}, because fewer than half pass their checks. They leave five \
+                 minutes after one passes, or when they are deregistered",
                 self.kept_failing.join(", ")
             )
         })

@@ -56,6 +56,9 @@ pub struct PatchResponse {
     /// With `run=inspect`: the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inspect: Option<TrialPlan>,
+    /// With `run=now`: the services for which the command failed, with their reasons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The affected runs.
     #[serde(flatten)]
     pub runs: AffectedRuns,

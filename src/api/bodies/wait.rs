@@ -73,6 +73,9 @@ pub struct InstanceTask {
     pub has: String,
     /// Whether the source of the task lists it.
     pub listed: bool,
+    /// With `explain`: whether the task keeps it although it is failing, because of `per_service`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
     /// The task's obstacles, unless it matches its source.
     pub obstacles: Vec<ObstacleBody>,
     /// With `explain`: the task's next step, unless it matches its source.

@@ -184,6 +184,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         end_time: rfc3339_nanos(event.end_time),
         error: event.error.clone(),
         error_summary: event.error.as_deref().map(error_summary::summarize),
+        service_failure: event.service_failure.clone(),
         epoch: event.epoch,
         trigger: event.trigger.clone(),
         asked_by: event.requested_by.clone(),

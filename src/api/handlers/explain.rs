@@ -107,7 +107,7 @@ fn match_body(context: &LeaderContext<'_>, found: &InstanceMatch<'_>) -> Instanc
 }
 
 fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask {
-    let mut body = wait::location_body(&task.location);
+    let mut body = InstanceTask { kept: task.is_kept, ..wait::location_body(&task.location) };
     if let Some(report) = context.tasks.tasks.get(&task.location.task).filter(|_| !task.is_settled) {
         body.obstacles = report.obstacles.iter().map(obstacle_body).collect();
         body.next = report.next.as_ref().map(next_body);

@@ -31,7 +31,8 @@ pub(crate) async fn patch(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRe
         return Ok(json(StatusCode::OK, &PatchResponse { inspect, ..PatchResponse::default() }));
     }
     let runs = cancel::cancel_if_requested(context.handle, call, &name, should_cancel && !enabled).await?;
-    Ok(json(StatusCode::OK, &PatchResponse { inspect: None, runs }))
+    let warnings = if run == RunMode::Now { super::tasks::failed_service_warnings(context, &name) } else { Vec::new() };
+    Ok(json(StatusCode::OK, &PatchResponse { inspect: None, warnings, runs }))
 }
 
 /// The parsed parameters of an update request.

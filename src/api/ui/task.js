@@ -28,13 +28,13 @@ function instanceCounts(changed) {
 /** Returns a run's table cells, in the order of `RUN_HEADS`. */
 export function runCells(run) {
   const outcome = run.outcome || run.state;
-  const cause = run.error_summary ?? run.error;
+  const cause = run.error_summary ?? run.error ?? run.service_failure;
   const took = run.state === "running" ? [relativeTime(run.start_time, "for"), " so far"] : formatDuration(run.took_ms);
   return [
     [runLink(run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
     badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes) || instanceCounts(run.changed), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
     h("span", { class: "nowrap" }, took), [triggerText(run.trigger) || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
-    run.epoch, run.error ? h("span", { class: "clamp", title: cause }, withCallers(cause)) : "",
+    run.epoch, cause ? h("span", { class: "clamp", title: cause }, withCallers(cause)) : "",
   ];
 }
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "Trigger", "Epoch", "Error"];

@@ -77,6 +77,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         end_time: end.to_owned(),
         error: error.map(str::to_owned),
         error_summary: None,
+        service_failure: None,
         epoch: 7,
         trigger: "take-over".to_owned(),
         asked_by: None,

@@ -100,12 +100,13 @@ pub(super) fn enable(args: &EnableArgs) -> Result<(), Failure> {
     }
     if changes_present && !args.force.run_must_wait(&client)? {
         print_stdout(&format!("==> Enabling and running '{display_name}'...\n\n"))?;
-        patch(Some("now")).map_err(|error| match super::fetch_task(&client, name) {
+        let response = patch(Some("now")).map_err(|error| match super::fetch_task(&client, name) {
             Ok(Some(task)) if task.enabled => {
                 Failure::new(format!("'{display_name}' is enabled, but its changes were not applied\n{error}"))
             }
             _ => to_failure("enable and run", &error),
         })?;
+        super::warnings::print_after_plan(name, None, &response);
     } else {
         patch(None).map_err(|error| to_failure("enable", &error))?;
     }

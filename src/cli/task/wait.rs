@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_api::bodies::WaitBody;
+use quorate_api::bodies::{AwaitedTask, WaitBody};
 use quorate_api::endpoints::WAIT;
 use quorate_base::clock;
 use quorate_core::definition::duration;
@@ -103,15 +103,16 @@ fn poll(client: &Client, args: &WaitArgs, id: &str) -> Result<WaitBody, ClientEr
     }
 }
 
-/// Returns one line for each item that is still pending.
+/// Returns one line for each item that is still pending. Failed services rarely concern a wait for one instance, so that
+/// shows their reasons only when it times out.
 fn pending_lines(body: &WaitBody) -> Vec<String> {
     if let Some(reason) = &body.unanswered {
         return vec![format!("a response: {reason}")];
     }
+    let failure_lines = |task: &AwaitedTask| -> Vec<String> {
+        task.per_service.failure_lines().iter().map(|line| format!("task '{}': {line}", task.name)).collect()
+    };
     let pending_tasks = body.tasks.iter().filter(|task| !task.done);
-    let services = pending_tasks
-        .clone()
-        .flat_map(|task| task.per_service.lines().into_iter().map(|line| format!("task '{}': {line}", task.name)));
     pending_tasks
         .map(|task| match task.obstacles.first() {
             Some(obstacle) => {
@@ -119,7 +120,7 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
             }
             None => format!("task '{}': {}", task.name, task.text),
         })
-        .chain(services)
+        .chain(body.tasks.iter().filter(|task| !task.done && body.seen.is_none()).flat_map(failure_lines))
         .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
         .collect()
 }

@@ -7,11 +7,10 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use super::RemoteAttempt;
 use super::exits::DetachedRun;
-use crate::definition::Fingerprint;
+use crate::definition::{FailedServices, Fingerprint};
 use crate::ids::ResourceId;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::rollout::FailedServices;
 use crate::task::{Outcome, RunId, TaskName};
 
 /// The process that sends the request.

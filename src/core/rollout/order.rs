@@ -36,12 +36,12 @@ pub(super) use self::fallback::RESPONSE_TIMEOUT;
 use self::fallback::{Fallbacks, inherited_instances};
 pub(crate) use self::kept::KeptInstances;
 use self::position::{ChainPosition, chain_positions, needs_position};
+use super::Outputs;
 use super::instances::{IdSet, Instances};
 use super::progress::{
     self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, KeepHashes, ListedInstance, Provenance,
 };
-use super::{FailedServices, Outputs, ServiceFailures};
-use crate::definition::{Data, Instance, Query, QueryResult, TaskSpec};
+use crate::definition::{Data, FailedServices, Instance, Query, QueryResult, ServiceFailures, TaskSpec};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
 use crate::rules::{Rule, Rules};

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
+use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances, difference};
-use super::{FailedServices, Outputs, ServiceFailures};
-use crate::definition::{Instance, Query};
+use crate::definition::{FailedServices, Instance, Query, ServiceFailures};
 use crate::extensible::{UnknownFields, is_default};
 use crate::ids::{RunId, TaskName};
 

@@ -9,7 +9,7 @@ use quorate_cluster::collections::{Collect as _, Sort as _};
 
 use crate::access::{Role, ScopedRoles};
 use crate::definition::consul_query::ConsulQuery;
-use crate::definition::{Instance, Presence, Query, Selector};
+use crate::definition::{Instance, Presence, Query, Selector, hashed_name};
 use crate::ids::TaskName;
 use crate::rollout::wait::{Hint, InstanceLocation, InstanceName, PASSING};
 use crate::task::input_changes::endpoint;
@@ -43,6 +43,8 @@ pub struct TaskInstances {
     pub(crate) has_all_results: bool,
     /// The matches that are listed or may be applied, each with its presence and whether it is listed.
     pub(crate) located: Vec<(Instance, Presence, bool)>,
+    /// The hashed names of the failing instances that the task keeps.
+    pub(crate) kept_failing: BTreeSet<u64>,
     /// The matches that recently left the results.
     pub(crate) departed: Vec<Instance>,
     /// The presence of any instance that is not in `located`.
@@ -113,6 +115,8 @@ pub struct TaskMatch<'a> {
     pub location: InstanceLocation,
     /// Whether the task agrees with its source, so that its obstacles do not concern the instance.
     pub is_settled: bool,
+    /// Whether the task keeps the instance although it is failing, for itself or for a later task.
+    pub is_kept: bool,
     /// The task's filter, if it excludes the instance.
     pub excluding_filter: Option<&'a str>,
     /// Whether the instance exists, but not in the sources and datacenters that the task watches.
@@ -239,10 +243,12 @@ fn explain_match<'a>(
         let is_wanted = found.map_or(is_listed && !is_absent, |found| {
             found.instance.status == PASSING && found.excluding_filter.is_none()
         });
-        let expected = if is_wanted { Presence::Present } else { Presence::Absent };
+        let is_kept = located.is_some_and(|(instance, ..)| task.known.kept_failing.contains(&hashed_name(instance)));
+        let expected = if is_wanted || is_kept { Presence::Present } else { Presence::Absent };
         task_matches.push(TaskMatch {
             location: InstanceLocation { task: task.known.task.clone(), presence, is_listed },
             is_settled: task.known.has_all_results && presence == expected && is_listed == is_wanted,
+            is_kept,
             excluding_filter: found.and_then(|found| found.excluding_filter.as_deref()),
             is_elsewhere: is_absent && found_anywhere.is_some(),
             added: runs.added,

@@ -11,12 +11,11 @@ use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
 use super::sync::{OutOfSync, Timestamp};
-use crate::definition::Site;
+use crate::definition::{ServiceFailures, Site};
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::rollout::ServiceFailures;
 use crate::task::{Next, Obstacle, RunId, TaskName};
 
 /// The record of one run. It is persisted as is, and is [`extensible`].
@@ -72,6 +71,9 @@ pub struct RunEvent {
     /// The services for which the command of a successful run failed, as one sentence without run output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_failure: Option<String>,
+    /// The IDs of the first instances of those services whose addition or removal is not confirmed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unconfirmed_ids: Vec<String>,
     /// The revision that the run used, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<RevisionId>,
@@ -104,6 +106,7 @@ impl RunEvent {
             exit_code: None,
             killed_listeners: Vec::new(),
             service_failure: None,
+            unconfirmed_ids: Vec::new(),
             revision: None,
             revision_number: None,
             unknown: UnknownFields::default(),

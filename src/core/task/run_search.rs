@@ -60,14 +60,14 @@ impl<'a> TaskRuns<'a> {
             for cause in causes(event).filter(|cause| matches(cause)) {
                 is_relevant = true;
                 if cause.change != ChangeAction::Changed || unapplied.is_none() {
-                    unapplied = Some(cause.change);
+                    unapplied = Some(cause);
                 }
             }
             if event.result == RunResult::Success
-                && let Some(change) = unapplied.take()
+                && let Some(cause) = unapplied.take_if(|cause| !event.unconfirmed_ids.iter().any(|id| cause.has_id(id)))
             {
                 is_relevant = true;
-                match change {
+                match cause.change {
                     ChangeAction::Added => found.added = Some(event),
                     ChangeAction::Removed => found.removed = Some(event),
                     ChangeAction::Changed => {}

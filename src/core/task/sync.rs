@@ -73,6 +73,9 @@ pub struct Warning {
     pub since: Timestamp,
     /// The name of the obstacle.
     pub reason: String,
+    /// The hashed names that the task's command reported as failed, if that is the obstacle.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_services: BTreeSet<u64>,
 }
 
 /// A task that is not in sync.

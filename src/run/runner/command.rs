@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::rollout::FailedServices;
+use quorate_core::definition::FailedServices;
 use quorate_core::rules::Rules;
 use quorate_core::task::StartAttempt;
 use quorate_guardian::{Exit, ExitCause, Spawn};

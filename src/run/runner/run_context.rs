@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_base::{clock, runtime, script};
-use quorate_core::rollout::FailedServices;
+use quorate_core::definition::FailedServices;
 use quorate_core::state::Token;
 use quorate_core::task::{RunKind, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use quorate_core::definition::consul_query::RegexpQuery;
 use quorate_core::definition::spec::{Condition, Services};
-use quorate_core::definition::{Data, Instance, ResponseInfo, TaskSpec};
-use quorate_core::rollout::FailedServices;
+use quorate_core::definition::{Data, FailedServices, Instance, ResponseInfo, TaskSpec};
 use quorate_core::rules::Rules;
 use quorate_core::task::{ObstacleKind, Outcome, RunId, StartAttempt};
 

@@ -197,6 +197,7 @@ pub(in crate::records) fn event(n: u64) -> RunEvent {
         exit_code: Some(i32::try_from(n % 256).unwrap()),
         killed_listeners: Vec::new(),
         service_failure: None,
+        unconfirmed_ids: Vec::new(),
         revision: None,
         revision_number: None,
         unknown: UnknownFields::default(),

@@ -67,9 +67,9 @@ impl RolloutOrder {
         })
     }
 
-    /// Starts the record of a task that just got `changes` with the instances of its earlier runs, so that its first
-    /// lists remove those that are gone.
-    pub(crate) fn start_changes<'a>(&mut self, task: &TaskSpec, applied: impl Iterator<Item = &'a Instance>) {
+    /// Starts the record of a task that just got `changes` or `per_service` with the instances of its earlier runs, so
+    /// that its first lists remove those that are gone, and it can keep those that fail.
+    pub(crate) fn start_record<'a>(&mut self, task: &TaskSpec, applied: impl Iterator<Item = &'a Instance>) {
         let is_new = |node: &&DependencyNode| {
             node.progress.provenance == Provenance::New && node.progress.possibly_applied().next().is_none()
         };

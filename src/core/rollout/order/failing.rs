@@ -25,7 +25,7 @@ const KEEP_WHILE_OTHERS_PASS: Duration = Duration::from_mins(5);
 /// What one task does with failing instances.
 #[derive(Debug, Default)]
 pub(super) struct FailingInstances {
-    own: Decision,
+    own: KeepDecision,
     /// The hashed names of the instances that the task keeps, for itself or for a later task.
     kept_names: BTreeSet<u64>,
     /// The responses with those instances added, for the queries that have any.
@@ -34,7 +34,7 @@ pub(super) struct FailingInstances {
 
 /// Which of its own failing instances a task keeps.
 #[derive(Debug, Default)]
-struct Decision {
+struct KeepDecision {
     /// The failing instances that the task may have, kept or not.
     failures: BTreeMap<InstanceId, Failure>,
     kept: BTreeSet<InstanceId>,
@@ -93,7 +93,7 @@ impl DependencyNode {
         results: &ResultsByQuery,
         source_instances: &BTreeMap<Query, Instances>,
         now: Duration,
-    ) -> Option<Decision> {
+    ) -> Option<KeepDecision> {
         let queries = &self.position.queries;
         let failing = || queries.iter().filter_map(|query| results.get(query)).flat_map(|result| &result.failing);
         failing().next()?;
@@ -111,7 +111,7 @@ impl DependencyNode {
         failing().for_each(|instance| registered.add(instance));
         let failing_names = failing().map(hashed_name).collect_set();
 
-        let mut decision = Decision::default();
+        let mut decision = KeepDecision::default();
         let mut applied_names = None;
         for entry in candidates {
             let name = hashed_name(entry.instance);

@@ -1,14 +1,23 @@
 //! Reports whether a task is out of sync, and decides when to notify operators.
 
+use std::collections::BTreeSet;
+
 use chrono::{DateTime, Local, TimeDelta};
+use quorate_cluster::collections::Collect as _;
 
 use super::TaskState;
+use crate::definition::ServiceFailures;
+use crate::definition::fingerprint::digest;
 use crate::task::obstacle::WaitKind;
 use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, Timestamp, Warning};
 use crate::task::{Obstacle, ObstacleKind, Tag, TaskOutput};
 
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
-pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
+pub(in crate::task) fn update(
+    task_state: &mut TaskState,
+    failures: Option<&ServiceFailures>,
+    now: DateTime<Local>,
+) -> Option<TaskOutput> {
     // A blocked schedule has no timer, so only a scheduling pass records its next scheduled time.
     task_state.next_pass_at = match &task_state.schedule.cron {
         Some(cron) if task_state.is_schedule_blocked() => cron.next_after(&now),
@@ -17,7 +26,7 @@ pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) 
     if let Some(since) = task_state.history.saved().sync.out_of_sync_since()
         && let Some(reason) = task_state.out_of_sync_reason(|_| true)
     {
-        mark_out_of_sync(task_state, since, reason, now)
+        mark_out_of_sync(task_state, since, reason, failures, now)
     } else {
         mark_in_sync(task_state)
     }
@@ -31,11 +40,12 @@ fn mark_in_sync(task_state: &mut TaskState) -> Option<TaskOutput> {
 }
 
 /// Marks the task as out of sync. Returns a warning when it becomes overdue, and for each new reason that needs
-/// attention.
+/// attention. One service can fail for weeks, so each further one gets a warning too.
 fn mark_out_of_sync(
     task_state: &mut TaskState,
     since: Timestamp,
     reason: Obstacle,
+    failures: Option<&ServiceFailures>,
     now: DateTime<Local>,
 ) -> Option<TaskOutput> {
     let warn_after =
@@ -49,12 +59,21 @@ fn mark_out_of_sync(
         Some(sync.warn_timer_start.unwrap_or(Timestamp::from_time(now)).max(since))
     };
     let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add_signed(warn_after?));
-    let warning = Warning { since, reason: reason.kind.name().to_owned() };
+    let failed_services = match failures {
+        Some(failures) if reason.kind == ObstacleKind::FailedServices => {
+            failures.reasons.keys().map(digest).collect_set()
+        }
+        _ => BTreeSet::new(),
+    };
+    let warning = Warning { since, reason: reason.kind.name().to_owned(), failed_services };
     let is_overdue = overdue_at.is_some_and(|at| at <= now);
     let mut status = OutOfSync { since: since.time(), reason, is_overdue, warning: None, current_revision };
     let should_warn = match sync.warning.as_ref().filter(|last| last.since == since) {
         None => status.needs_attention() || status.is_overdue,
-        Some(last) => status.needs_attention() && *last != warning,
+        Some(last) => {
+            status.needs_attention() && *last != warning
+                || status.is_overdue && !warning.failed_services.is_subset(&last.failed_services)
+        }
     };
     if should_warn {
         sync.warning = Some(warning);

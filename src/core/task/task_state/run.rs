@@ -92,6 +92,8 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) exit_code: Option<i32>,
     /// See [`RunEvent::service_failure`].
     pub(in crate::task) service_failure: Option<String>,
+    /// See [`RunEvent::unconfirmed_ids`].
+    pub(in crate::task) unconfirmed_ids: Vec<String>,
     pub(in crate::task) revision: Option<crate::revision::RevisionId>,
     pub(in crate::task) revision_number: Option<u64>,
 }
@@ -149,6 +151,7 @@ impl Run {
             exit_code: self.attempt.exit_code,
             killed_listeners: self.killed_listeners.clone(),
             service_failure: self.attempt.service_failure.clone(),
+            unconfirmed_ids: self.attempt.unconfirmed_ids.clone(),
             revision: self.attempt.revision,
             revision_number: self.attempt.revision_number,
             ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.started_at)

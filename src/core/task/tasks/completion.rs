@@ -21,6 +21,8 @@ use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, keep, pre
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
 /// cause a busy loop.
 const INTERRUPTED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of instances in an event that are listed as not confirmed. Each event is replicated.
+const UNCONFIRMED_IDS_MAX: usize = 32;
 
 /// Handles the result of a task's finished attempt.
 pub(super) struct AttemptCompletion<'a> {
@@ -57,10 +59,14 @@ impl AttemptCompletion<'_> {
         };
         let task = self.task_state.name().clone();
         order.end_attempt(&task, self.run, effect);
+        let Some(run) = self.task_state.run.as_mut().filter(|run| run.attempt.service_failure.is_some()) else {
+            return;
+        };
+        let applied = order.applied(&task, |_| true).unwrap_or_default();
+        let unconfirmed = applied.into_iter().filter(|(_, is_certain)| !is_certain).take(UNCONFIRMED_IDS_MAX);
+        run.attempt.unconfirmed_ids = unconfirmed.map(|(instance, _)| instance.id.clone()).collect();
         // The guard baseline of a failed service does not move.
-        if let Some(run) = self.task_state.run.as_mut().filter(|run| run.attempt.service_failure.is_some())
-            && self.kept_inputs.is_none()
-        {
+        if self.kept_inputs.is_none() {
             run.attempt.basis.instances = Some(order.last_applied_names(&task));
         }
     }

@@ -191,8 +191,11 @@ impl InputHandler<'_> {
         let specs = chainable_tasks.map(|task_state| &*task_state.definition.spec).collect::<Vec<_>>();
         let previously_needed = order.tasks_needed_by_dependents();
         order.compute_positions(&specs);
-        for task_state in self.task_states.iter().filter(|it| it.definition.spec.run.lists_changes) {
-            order.start_changes(&task_state.definition.spec, task_state.applied().instances());
+        for task_state in self.task_states.iter() {
+            let spec = &task_state.definition.spec;
+            if spec.run.lists_changes || spec.run.per_service {
+                order.start_record(spec, task_state.applied().instances());
+            }
         }
         if self.scheduler.only_one_offs {
             return order.disable_fallbacks();

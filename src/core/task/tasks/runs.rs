@@ -3,10 +3,10 @@
 use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
 
-use crate::definition::Fingerprint;
+use crate::definition::{FailedServices, Fingerprint};
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::rollout::{FailedServices, Outputs, RolloutOrder, Targets};
+use crate::rollout::{Outputs, RolloutOrder, Targets};
 use crate::task::task_state::ApprovalUse;
 use crate::task::task_states::TaskStates;
 use crate::task::{Moment, RunId, TaskName};

@@ -124,6 +124,7 @@ impl WaitHandler<'_> {
                 located: located
                     .map(|(instance, presence, is_listed)| (instance.clone(), presence, is_listed))
                     .collect(),
+                kept_failing: self.sources.order.kept_failing(&facts.spec.name).collect_set(),
                 departed: waits.departed(&name, &queries),
                 other_presence: device.presence(|_| false, &[]),
                 queries: queries.into_iter().cloned().collect(),

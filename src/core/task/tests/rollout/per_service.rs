@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::wait::{name, question};
 use super::*;
-use crate::definition::Query;
 use crate::definition::consul_query::RegexpQuery;
-use crate::rollout::FailedServices;
+use crate::definition::{FailedServices, Query, ResponseInfo, hashed_name};
 use crate::rollout::device::InstanceState;
 use crate::rollout::wait::Goal;
 use crate::task::next::NextAction;
 use crate::task::report::Status;
+use crate::task::run_search::TaskRuns;
 
 const KEEP_SECONDS: f64 = 300.0;
 
@@ -183,6 +183,47 @@ fn a_report_is_retried_with_a_growing_backoff_and_notifies_as_behind() {
 }
 
 #[test]
+fn each_further_failed_service_notifies_again() {
+    let mut task = balancer();
+    task.run.warn_behind = Some(Duration::from_secs(5));
+    let mut world = applied(vec![task], &["api-1", "shop-1", "web-1"]);
+    for (services, expected) in [("shop", 1), ("shop", 1), ("shop web", 2), ("web", 2)] {
+        world.request("lb").unwrap();
+        world.report_failed(services);
+        world.pass(5.0);
+        assert_eq!(world.notifications, vec!["failed-services"; expected], "{services}");
+    }
+}
+
+#[test]
+fn the_history_credits_a_change_to_the_run_that_confirmed_it() {
+    let mut world = applied(vec![balancer()], &["shop-1", "web-1"]);
+    world.catalog(&["shop-2", "web-2"], &[]);
+    world.report_failed("shop");
+    world.pass(10.0);
+    world.report_failed("shop");
+    world.pass(20.0);
+    world.applies();
+    let events = world.events("lb");
+    let runs = |id| TaskRuns::new(&events).of_instance(|cause| cause.has_id(id));
+    assert_eq!([runs("shop-2").added, runs("shop-1").removed], [Some(&events[0]); 2]);
+    assert_eq!([runs("web-2").added, runs("web-1").removed], [Some(&events[2]); 2]);
+}
+
+#[test]
+fn a_task_that_gets_the_key_while_its_guard_trips_keeps_the_failing_instances() {
+    let mut world = applied(vec![on_all_services("lb", false)], &["web-1"]);
+    let failing_names = [hashed_name(&failing("web-1"))].into();
+    let info = ResponseInfo { failing: failing_names, ..ResponseInfo::default() };
+    world.tasks.inputs().handle_data(&query(false), &Arc::new(Data::Services(Arc::default())), info, world.now);
+    world.drain();
+    assert_eq!(world.reason("lb"), Some("guard"));
+    world.replace(vec![balancer()]);
+    world.catalog(&[], &["web-1"]);
+    assert_eq!((world.applies(), world.reason("lb")), (vec!["lb: web-1".to_owned()], None));
+}
+
+#[test]
 fn a_repeat_that_reports_a_service_has_an_event() {
     let mut task = balancer();
     task.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: true });
@@ -294,9 +335,10 @@ impl World {
         self.apply_all().iter().map(|run| run.replace(":0", "").replacen(' ', ": ", 1)).collect()
     }
 
-    /// Finishes the balancer's run with a report of this service.
-    fn report_failed(&mut self, service: &str) {
-        let stdout = format!("quorate-failed-services: {{\"{service}\": \"rejected\"}}");
+    /// Finishes the balancer's run with a report of these services.
+    fn report_failed(&mut self, services: &str) {
+        let reasons: BTreeMap<_, _> = services.split(' ').map(|service| (service, "rejected")).collect();
+        let stdout = format!("quorate-failed-services: {}", serde_json::json!(reasons));
         let report = FailedServices::parse(&stdout, [], str::to_owned).unwrap();
         let start = self.starts.iter().find(|start| start.task == "lb").unwrap();
         self.tasks.run(start.run).record_failed_services(&start.task, report);

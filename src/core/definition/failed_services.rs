@@ -6,7 +6,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::definition::Instance;
+use super::Instance;
 
 /// Starts the last line of the command's standard output. A JSON object with each service's reason follows.
 const PREFIX: &str = "quorate-failed-services:";
@@ -59,7 +59,7 @@ impl FailedServices {
     }
 
     /// Whether the attempt failed for this instance's service.
-    pub(super) fn includes(&self, instance: &Instance) -> bool {
+    pub(crate) fn includes(&self, instance: &Instance) -> bool {
         self.names.contains(&instance.name.to_lowercase())
     }
 }
