@@ -44,7 +44,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
     assert!(refused.status == 409 && refused.body.contains("because of a3"), "{}", refused.body);
     for command in ["status", "members"] {
         let text = says(&site, 1, command);
-        assert!(text.contains("cluster version 11; held below 12 by a3"), "{text}");
+        assert!(text.contains("cluster version 11; held below 13 by a3"), "{text}");
     }
     assert!(site[0].get("/metrics").unwrap().body.contains("quorate_cluster_version 11\n"));
 
