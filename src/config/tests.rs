@@ -103,7 +103,7 @@ fn only_guard_mode_keep_changes_a_definition() {
 fn a_command_gets_a_warning_only_for_settings_without_effect() {
     let watching = "command = [\"a\"]\n condition \"services\" { names = [\"web\"] }";
     for (settings, warning) in [
-        ("skip_unchanged = true", "`skip_unchanged = true` has no effect"),
+        ("skip_unchanged = true", ""),
         ("skip_unchanged = false", ""),
         ("run_env { set { TF_CLI_ARGS = \"-refresh=false\" } }", ""),
         ("drift { every = \"1m\" action = \"correct\" }", ""),

@@ -51,7 +51,7 @@ pub fn may_skip(start: &StartAttempt, has_dynamic_secrets: bool) -> bool {
 /// Whether a remote data source prevents skipping this attempt. A condition trigger signals an external change, and the
 /// module may read data that is not in its variables.
 pub fn considers_data_sources(start: &StartAttempt) -> bool {
-    start.trigger.is_condition_change() && !start.spec.run.ignores_data_sources
+    start.trigger.is_condition_change() && start.spec.module().is_some() && !start.spec.run.ignores_data_sources
 }
 
 /// Whether `fingerprint` matches the last successful run. An unknown fingerprint is treated as changed.

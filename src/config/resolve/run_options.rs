@@ -43,7 +43,7 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         rollout: super::rollout::task(task, work, condition, problems),
         drift: drift(task, work, condition, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
-        applies_unchanged: applies_unchanged(task, work, problems),
+        applies_unchanged: task.skip_unchanged.as_ref().is_some_and(|raw| !raw.value),
         ignores_data_sources: task.ignore_data_sources.as_ref().is_some_and(|it| it.value),
         lists_changes: task.changes.as_ref().is_some_and(|it| it.value),
         skips_refresh: task.refresh.as_ref().is_some_and(|it| !it.value),
@@ -80,17 +80,6 @@ fn keeps_instances(task: &RawTask, problems: &mut Diagnostics) -> bool {
         problems.add(diagnostic.at(&raw.span, "expected \"block\" or \"keep\"").help(help));
     }
     is_keep
-}
-
-/// Whether `skip_unchanged` is turned off. A command runs for every trigger either way.
-fn applies_unchanged(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> bool {
-    let Some(raw) = &task.skip_unchanged else { return false };
-    if raw.value && matches!(work, Work::Command { .. }) {
-        let warning = Diagnostic::warning("`skip_unchanged = true` has no effect on a task with a `command`");
-        let help = "remove it. To run the command less often, use a longer `buffer_period`";
-        problems.add(warning.at(&raw.key, "every trigger runs a command").help(help));
-    }
-    !raw.value
 }
 
 /// Rejects `changes` and `refresh` in a task that cannot use them.

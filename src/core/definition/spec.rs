@@ -99,12 +99,10 @@ impl TaskSpec {
         self.module().is_none() && self.condition.watches_data() && self.run.drift.is_some_and(|drift| drift.corrects)
     }
 
-    /// Whether a condition trigger can be skipped if the run's inputs are unchanged. Commands, and modules that do not
-    /// receive the data they watch, may read other data directly and are never skipped.
+    /// Whether a condition trigger can be skipped if the run's inputs are unchanged. A task that does not receive the
+    /// data it watches reads it directly, and is never skipped.
     pub fn skips_unchanged(&self) -> bool {
-        self.module().is_some()
-            && !self.run.applies_unchanged
-            && super::run_data::input_blocks(self).iter().all(|part| part.rendered)
+        !self.run.applies_unchanged && super::run_data::input_blocks(self).iter().all(|part| part.rendered)
     }
 
     /// Whether the task uses or watches the cluster membership.

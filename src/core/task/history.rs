@@ -319,7 +319,19 @@ impl History {
 
     /// Like [`Self::since_success`], but a run that failed for some services is no success.
     pub(super) fn since_full_success(&self) -> impl Iterator<Item = &RunEvent> {
-        self.saved.events.iter().take(EVENTS_MAX).take_while(|event| !event.is_success() || event.needs_retry())
+        self.runs().take(EVENTS_MAX).take_while(|event| !event.is_success() || event.needs_retry())
+    }
+
+    /// Returns the latest run if it failed, also for some services only.
+    pub(super) fn run_to_retry(&self) -> Option<&RunEvent> {
+        self.runs().next().filter(|event| event.needs_retry())
+    }
+
+    /// Returns the events, latest first, except the skips that leave the result of the previous run in effect.
+    pub(super) fn runs(&self) -> impl Iterator<Item = &RunEvent> {
+        let follows_success = |index: usize| self.saved.events.get(index + 1).is_some_and(RunEvent::is_success);
+        let events = self.saved.events.iter().enumerate();
+        events.filter(move |(index, event)| !(event.is_skipped && follows_success(*index))).map(|(_, event)| event)
     }
 
     /// Records a skipped run. The previous run's inputs and plan remain valid.

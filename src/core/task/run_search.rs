@@ -55,7 +55,11 @@ impl<'a> TaskRuns<'a> {
     pub fn of_instance(&self, matches: impl Fn(&ChangedItem) -> bool) -> InstanceRuns<'a> {
         let mut found = InstanceRuns::default();
         let mut unapplied = None;
+        let mut unconfirmed_ids: &[String] = &[];
         for &event in self.0.iter().rev() {
+            if !event.is_skipped {
+                unconfirmed_ids = &event.unconfirmed_ids;
+            }
             let mut is_relevant = false;
             for cause in causes(event).filter(|cause| matches(cause)) {
                 is_relevant = true;
@@ -64,7 +68,7 @@ impl<'a> TaskRuns<'a> {
                 }
             }
             if event.result == RunResult::Success
-                && let Some(cause) = unapplied.take_if(|cause| !event.unconfirmed_ids.iter().any(|id| cause.has_id(id)))
+                && let Some(cause) = unapplied.take_if(|cause| !unconfirmed_ids.iter().any(|id| cause.has_id(id)))
             {
                 is_relevant = true;
                 match cause.change {

@@ -247,8 +247,9 @@ impl Scheduler {
         let run = task_state.run.as_ref()?;
         let kept = task_state.kept_instances().filter(|_| !run.kind.is_one_off());
         let instance_changes = sources.instance_changes(task_state, kept).filter(|_| run.kind.applies()).map(Arc::new);
-        // The fingerprint does not cover the lists.
-        let may_skip = instance_changes.as_ref().is_none_or(|changes| changes.is_empty());
+        // The fingerprint does not cover the lists. The entries of failed services are left to their retry.
+        let may_skip = instance_changes.as_ref().is_none_or(|changes| changes.is_empty())
+            || sources.order.service_failures(&spec.name).is_some();
         Some(StartAttempt {
             task: spec.name.clone(),
             run_name: task_state.name().clone(),

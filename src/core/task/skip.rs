@@ -34,15 +34,15 @@ pub(super) fn fingerprint(
 ) -> Option<Fingerprint> {
     let run = task_state.regular_run()?;
     // A retry or a repeat follows an attempt that may have done half of its work.
-    let is_repeat = run.attempt.number > 0
-        || task_state.history.attempts().has_unknown_effects()
-        || order.service_failures(task_state.name()).is_some();
+    let is_repeat = run.attempt.number > 0 || task_state.history.attempts().has_unknown_effects();
     let corrects_drift = run.corrects_drift || task_state.must_correct_drift();
     let is_required = !run.request.tickets.is_empty() || chain_needs_run(task_state, order) || corrects_drift;
     let may_skip = match run.trigger {
         // Without a fingerprint, a check reports only changes outside of Terraform.
         Trigger::DriftCheck => !task_state.history.saved().sync.needs_address_check,
         _ if is_repeat || is_required => false,
+        trigger if trigger.is_condition_change() => may_skip_change(task_state),
+        _ if order.service_failures(task_state.name()).is_some() => false,
         Trigger::Failover => !settings.run_all_on_failover,
         Trigger::Reload => true,
         Trigger::Schedule => {
@@ -50,7 +50,7 @@ pub(super) fn fingerprint(
                 && task_state.kept_inputs().is_some_and(|it| it.are_applied)
                 && !task_state.history.attempts().includes_manual_edit
         }
-        trigger => trigger.is_condition_change() && may_skip_change(task_state),
+        _ => false,
     };
     if may_skip { task_state.history.latest_success_fingerprint() } else { None }
 }

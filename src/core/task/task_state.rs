@@ -33,7 +33,7 @@ use super::keep::{Keeping, KeptInputs};
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Inputs, Trigger, TriggerTimes};
-use super::report::{RunEvent, RunResult};
+use super::report::RunResult;
 use super::sync::{OutOfSync, Timestamp};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::Fingerprint;
@@ -358,7 +358,7 @@ impl TaskState {
 
     /// Triggers the task if its last run failed or was interrupted, and no other run is pending or in progress.
     pub(super) fn repeat_failed_run(&mut self, at: Moment) {
-        let has_failed = self.history.latest().is_some_and(|event| event.needs_retry() || event.is_interrupted());
+        let has_failed = self.history.runs().next().is_some_and(|event| event.needs_retry() || event.is_interrupted());
         if has_failed && self.regular_run().is_none() && self.definition.may_run() && self.pending.is_none() {
             self.add_trigger(Trigger::Request, None, at);
         }
@@ -518,7 +518,9 @@ impl TaskState {
         let mut changed = self.parked_until.take_if(|until| until.mono <= now.mono).is_some();
         changed |= self.expire_drift_timer(now);
         if self.schedule.next_retry.take_if(|next| next.mono <= now.mono).is_some() && self.may_retry() {
-            self.add_trigger(Trigger::Retry, None, now);
+            // A change that alters no input may be due already, and its run could be skipped.
+            let due_at = self.due_run().map_or(now.mono, |(_, since)| since);
+            self.pending = Some(PendingTrigger::due(Trigger::Retry, due_at));
             changed = true;
         }
         let now = now.mono;
@@ -575,7 +577,7 @@ impl TaskState {
                 && run.cancelled_by.is_none()
                 && run.killed_listeners == self.history.killed_listeners()
                 && run.attempt.service_failure.is_none()
-                && !self.history.latest().is_some_and(RunEvent::needs_retry)
+                && self.history.run_to_retry().is_none()
         })
     }
 

@@ -84,14 +84,14 @@ impl TaskState {
 
     fn newest_run(&self) -> Option<(RunId, Option<Trigger>)> {
         let current = self.run.as_ref().filter(|run| run.kind == RunKind::Apply);
-        let latest = self.history.latest().map(|event| (event.id, Trigger::parse(&event.trigger)));
+        let latest = self.history.runs().next().map(|event| (event.id, Trigger::parse(&event.trigger)));
         current.map(|run| (run.id, Some(run.trigger))).or(latest)
     }
 
     /// Returns when to retry a task whose latest run failed. If the clock was set back, this is at most one retry delay
     /// from now.
     fn retry_due(&self, holds: &[Hold], at: Moment) -> Option<Moment> {
-        let failed_event = self.history.latest().filter(|event| event.needs_retry())?;
+        let failed_event = self.history.run_to_retry()?;
         let has_lost_apply = holds.iter().any(|it| it.reason == Reason::LostApply && it.run == Some(failed_event.id));
         let failures = FailureStreak { has_lost_apply, ..self.failures_since_outage() };
         let wait = if self.has_failed_in_vault_outage() {

@@ -45,7 +45,10 @@ impl AttemptCompletion<'_> {
         if self.scheduler.lease != Some(run.epoch) {
             return;
         }
+        let task = self.task_state.name().clone();
+        let has_skipped_failures = *outcome == Outcome::Unchanged && order.service_failures(&task).is_some();
         let effect = match outcome {
+            _ if has_skipped_failures => Effect::Untouched,
             Outcome::Success if run.kind.applies() && !self.task_state.is_uneventful_repeat() => Effect::Applied,
             Outcome::Success => Effect::Confirmed,
             Outcome::Unchanged if run.kind.applies() && !self.task_state.history.latest_run_only_planned() => {
@@ -57,17 +60,19 @@ impl AttemptCompletion<'_> {
             Outcome::Interrupted(_) => Effect::None,
             _ => Effect::Untouched,
         };
-        let task = self.task_state.name().clone();
         order.end_attempt(&task, self.run, effect);
-        let Some(run) = self.task_state.run.as_mut().filter(|run| run.attempt.service_failure.is_some()) else {
+        let Some(run) = self.task_state.run.as_mut() else { return };
+        if run.attempt.service_failure.is_none() && !has_skipped_failures {
             return;
-        };
-        let applied = order.applied(&task, |_| true).unwrap_or_default();
-        let unconfirmed = applied.into_iter().filter(|(_, is_certain)| !is_certain).take(UNCONFIRMED_IDS_MAX);
-        run.attempt.unconfirmed_ids = unconfirmed.map(|(instance, _)| instance.id.clone()).collect();
+        }
         // The guard baseline of a failed service does not move.
         if self.kept_inputs.is_none() {
             run.attempt.basis.instances = Some(order.last_applied_names(&task));
+        }
+        if !has_skipped_failures {
+            let applied = order.applied(&task, |_| true).unwrap_or_default();
+            let unconfirmed = applied.into_iter().filter(|(_, is_certain)| !is_certain).take(UNCONFIRMED_IDS_MAX);
+            run.attempt.unconfirmed_ids = unconfirmed.map(|(instance, _)| instance.id.clone()).collect();
         }
     }
 

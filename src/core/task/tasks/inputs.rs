@@ -126,10 +126,7 @@ impl InputHandler<'_> {
             if task_state.history.saved().last_success.baseline().is_some() {
                 guards::note_release(task_state, self.sources, at);
             }
-            if task_state.definition.spec.is_pool()
-                && !self.scheduler.settings.run_all_on_failover
-                && is_watched(task_state, &change)
-            {
+            if !self.scheduler.settings.run_all_on_failover && is_watched(task_state, &change) {
                 replace_skippable_trigger(task_state, Trigger::Services);
             }
             dirty_ids.push(id);
@@ -263,13 +260,10 @@ fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after
     }
 }
 
-/// Replaces a failover or reload trigger that is blocked by a pause or window with a condition trigger. Failover and
-/// reload runs skip an unchanged module even if it has data sources, so a change that only the data sources see would
-/// be lost.
+/// Replaces a waiting failover or reload trigger with a condition trigger. Failover and reload runs skip every unchanged
+/// task, so a change would be lost for one that reads more than its inputs.
 fn replace_skippable_trigger(task_state: &mut TaskState, trigger: Trigger) {
-    let would_be_skipped = task_state.definition.spec.module().is_some() && task_state.applied().difference().is_none();
-    if would_be_skipped
-        && !task_state.forceable_obstacles().is_empty()
+    if task_state.applied().difference().is_none()
         && let Some(pending) = &mut task_state.pending
         && matches!(pending.trigger, Trigger::Failover | Trigger::Reload)
     {

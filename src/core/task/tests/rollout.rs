@@ -12,6 +12,7 @@ mod outputs;
 mod per_service;
 mod pools;
 mod repeats;
+mod skips;
 mod stalls;
 mod successors;
 mod wait;

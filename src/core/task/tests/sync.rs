@@ -293,8 +293,9 @@ fn unchanged_inputs_do_not_skip_a_run_that_is_needed_for_another_reason() {
     failed.fail(&half, "no");
     enabled.enable("a", false).and_then(|()| enabled.enable("a", true)).unwrap();
     edited.tasks.histories().record_state_edited("a");
-    let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
-    for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
+    let configured = [as_cts, only_watches].map(|spec| [TaskSpec { work: command("a").work, ..spec.clone() }, spec]);
+    let configured = configured.into_iter().flatten().map(World::in_sync);
+    for (case, mut world) in configured.chain([failed, enabled, edited]).enumerate() {
         world.check_says(1);
         assert_eq!(world.started().skip_if_fingerprint, None, "{case}");
     }

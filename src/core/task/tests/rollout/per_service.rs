@@ -183,6 +183,47 @@ fn a_report_is_retried_with_a_growing_backoff_and_notifies_as_behind() {
 }
 
 #[test]
+fn check_output_after_a_report_is_skipped_and_changes_neither_the_status_nor_the_retries() {
+    for lists_changes in [false, true] {
+        let mut task = balancer();
+        task.run.lists_changes = lists_changes;
+        let mut world = applied(vec![task], &["shop-1", "web-1"]);
+        world.catalog(&["shop-2", "web-1"], &[]);
+        let mut revision = 0;
+        for seconds in [10, 20, 40] {
+            world.report_failed("shop");
+            for _ in 0..seconds {
+                revision += 1;
+                world.respond(vec![passing("shop-2"), Instance { revision, ..passing("web-1") }]);
+                assert_eq!((world.execute(), world.reason("lb")), ("lb skipped".to_owned(), Some("failed-services")));
+                world.pass(1.0);
+            }
+            assert_eq!((world.starts[0].trigger, world.starts[0].skip_if_fingerprint), (Trigger::Retry, None));
+        }
+        world.report_failed("shop");
+        world.respond(vec![passing("shop-2"), passing("web-1")]);
+        assert_eq!(world.execute(), "lb skipped");
+        assert!(!world.is_done(Goal::Added(name("shop-2"))) && !world.is_done(Goal::Removed(name("shop-1"))));
+        let history = world.tasks.view().history("lb").unwrap();
+        assert!(history.last_success.may_have(&passing("shop-1")), "the guard's baseline stays");
+        assert_eq!(TaskRuns::new(&history.events).of_instance(|cause| cause.has_id("shop-2")).added, None);
+    }
+}
+
+#[test]
+fn check_output_that_waits_for_a_target_does_not_take_the_place_of_a_retry() {
+    let mut task = balancer();
+    task.run.rollout.targets.insert("x".to_owned());
+    let mut world = applied(vec![task, at("busy", &["x"])], &["shop-1", "web-1"]);
+    world.catalog(&["shop-2", "web-1"], &[]);
+    world.report_failed("shop");
+    world.request("busy").unwrap();
+    world.respond(vec![passing("shop-2"), Instance { revision: 1, ..passing("web-1") }]);
+    world.pass(10.0);
+    assert_eq!(world.execute_all(), ["busy request", "lb retry"]);
+}
+
+#[test]
 fn each_further_failed_service_notifies_again() {
     let mut task = balancer();
     task.run.warn_behind = Some(Duration::from_secs(5));
@@ -340,9 +381,10 @@ impl World {
         let reasons: BTreeMap<_, _> = services.split(' ').map(|service| (service, "rejected")).collect();
         let stdout = format!("quorate-failed-services: {}", serde_json::json!(reasons));
         let report = FailedServices::parse(&stdout, [], str::to_owned).unwrap();
-        let start = self.starts.iter().find(|start| start.task == "lb").unwrap();
+        self.starts.sort_by_key(|start| start.task != "lb");
+        let start = &self.starts[0];
         self.tasks.run(start.run).record_failed_services(&start.task, report);
-        self.end("lb", Outcome::Success);
+        assert_ne!(self.execute(), "lb skipped");
     }
 
     fn is_done(&mut self, goal: Goal) -> bool {
