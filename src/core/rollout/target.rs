@@ -3,8 +3,8 @@
 //! There is no stored lock that could leak. Each run's journal entry lists its targets, and a new leader derives from
 //! the journal which runs hold a target and when it was last used.
 //!
-//! A task acquires all its targets at once, and never overtakes a task that has waited longer for the same target. This
-//! prevents both deadlock and starvation. Only drift checks and repeats can be overtaken.
+//! A task acquires all its targets at once, and never overtakes a task that is ahead of it in a target's queue. All
+//! queues have the same order, which prevents deadlock. Only drift checks and repeats can starve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct Target {
 /// Why a task cannot acquire a target now.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TargetWait {
-    /// Other tasks have waited longer.
+    /// Other tasks are ahead in the queue.
     Queued,
     /// Runs of these tasks hold the target.
     Busy(Vec<TaskName>),
@@ -42,8 +42,8 @@ pub enum TargetWait {
 pub struct WaitingSince {
     /// Whether the run is a drift check or a repeat, which goes after all other runs.
     pub goes_last: bool,
-    /// When the run became due, on the `Now::mono` clock. After a failover, this is the same for all tasks.
-    pub due_at: Duration,
+    /// When the run became due, on the `Now::mono` clock, or later if it yields to others.
+    pub queued_at: Duration,
     /// The stored time of the task's oldest unapplied change, in Unix microseconds, or `i64::MAX` if there is none.
     pub out_of_sync_since: i64,
 }
@@ -168,19 +168,19 @@ impl Targets {
             .max()
     }
 
-    /// Returns the next task for each of a run's targets that would be available without that run.
+    /// Returns the first tasks in the queue of each of a run's targets that would be available without that run.
     pub fn blocked_by(
         &self,
         run: RunId,
         limits: &BTreeMap<String, Target>,
         now: Duration,
     ) -> impl Iterator<Item = &TaskName> {
-        self.held.get(&run).into_iter().flatten().filter_map(move |name| {
+        let blocked_targets = self.held.get(&run).into_iter().flatten().filter_map(move |name| {
             let (target, limits) = (self.usage.get(name)?, *limits.get(name)?);
-            let (_, task) = target.queue.first()?;
             let is_full = target.holders.len() >= usize::from(limits.max_parallel);
-            (is_full && target.cooldown_until(limits, now).is_none()).then_some(task)
-        })
+            (is_full && target.cooldown_until(limits, now).is_none()).then_some(target)
+        });
+        blocked_targets.flat_map(|target| target.queue.iter().take(QUEUE_HEAD_LEN)).map(|(_, task)| task)
     }
 
     /// Returns when the `min_interval` of all of a run's targets has elapsed, unless it already has.

@@ -198,6 +198,8 @@ impl<'g> Gate<'g> {
             let is_same_cause = match pending.trigger {
                 Trigger::Reload | Trigger::Members => has_same_trigger,
                 Trigger::Failover => has_same_trigger && other.applied().difference().is_some(),
+                // A run that changes nothing may wait for minutes.
+                _ if other.has_applied_inputs() && !task_state.has_applied_inputs() => false,
                 trigger => trigger.is_condition_change() && shares_query(),
             };
             is_same_cause || order.share_pending_trigger(task_state.name(), other.name())
@@ -400,7 +402,7 @@ fn window_obstacle(task: &TaskName, ClosedWindow { reason, until, is_exact }: Cl
 fn target_obstacle(target: &str, wait: TargetWait, at: Moment) -> Obstacle {
     let kind = ObstacleKind::Target;
     match wait {
-        TargetWait::Queued => kind.self_clearing(format!("other tasks have waited longer for target '{target}'")),
+        TargetWait::Queued => kind.self_clearing(format!("other tasks are ahead in the queue for target '{target}'")),
         TargetWait::Busy(tasks) => kind.self_clearing(format!("target '{target}' is in use by {}", tasks.join(", "))),
         TargetWait::Interval(until) => {
             let text = format!("the min_interval of target '{target}' has not elapsed since its last run started");

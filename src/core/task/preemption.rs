@@ -1,7 +1,8 @@
 //! Decides which drift checks and repeats are interrupted for another run.
 //!
-//! A check is read-only and has no caller, so it yields whenever a run needs its task, target or capacity. A repeat may
-//! have done half of its work, so it is interrupted only if it is stalled and the next run can complete that work.
+//! A check is read-only and has no caller, so it yields whenever a run needs its task, target or capacity. The check of
+//! a shared address repairs a device, so it yields only to its own task. A repeat may have done half of its work, so it is
+//! interrupted only if it is stalled and the next run can complete that work.
 
 use std::time::Duration;
 
@@ -33,12 +34,15 @@ pub(super) fn interrupt_blocking_checks(
     if checks.is_empty() {
         return;
     }
-    let mut queued: Vec<_> =
-        task_states.ready_ids().map(|id| &task_states[id]).take(QUEUE_HEAD_LEN).filter(|it| !it.goes_last()).collect();
+    let queue_head = task_states.ready_ids().map(|id| &task_states[id]).take(QUEUE_HEAD_LEN);
+    let mut queued: Vec<_> = queue_head.filter(|waiting| !waiting.is_check_or_repeat_due()).collect();
     // A queued run needs the capacity of only one check, preferably one that is already stopping.
     checks.stable_sort_by_key(|id| !task_states[*id].run.as_ref().is_some_and(|run| run.is_preempted));
     checks.retain(|id| {
         let check = &task_states[*id];
+        if check.checks_shared_address() {
+            return has_due_apply(check);
+        }
         let successor = queued.iter().position(|waiting| needs_capacity_of(waiting, check, task_states, scheduler, at));
         successor.map(|index| queued.remove(index)).is_some()
             || has_due_apply(check)
@@ -105,7 +109,7 @@ fn has_due_apply(task_state: &TaskState) -> bool {
 fn blocks_target(check: &TaskState, task_states: &TaskStates, scheduler: &Scheduler, at: Moment) -> bool {
     let Some(run) = &check.run else { return false };
     let mut waiting = scheduler.targets.blocked_by(run.id, &scheduler.blocks.targets, at.mono);
-    waiting.any(|task| task_states.get(task).is_some_and(|it| !it.goes_last()))
+    waiting.any(|task| task_states.get(task).is_some_and(|waiting| !waiting.is_check_or_repeat_due()))
 }
 
 /// Whether a ready task could start on the agent that executes a check, if that agent had free capacity.

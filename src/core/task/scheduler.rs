@@ -1,6 +1,6 @@
 //! Decides which ready task starts next and on which agent, and starts it. All runs start in this module.
 //!
-//! Tasks start in the order in which they became due. The scheduler allocates the resources that runs compete for: this
+//! Tasks start in the order of `task_state/queue.rs`. The scheduler allocates the resources that runs compete for: this
 //! agent's `max_parallel` processes, member capacity, and targets. The [`gate`](super::gate) decides whether a task is
 //! ready.
 
@@ -147,7 +147,8 @@ impl Scheduler {
         {
             let out_of_sync_since =
                 task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
-            let since = WaitingSince { goes_last: task_state.goes_last(), due_at, out_of_sync_since };
+            let queued_at = task_state.queued_at(due_at);
+            let since = WaitingSince { goes_last: task_state.goes_last(), queued_at, out_of_sync_since };
             self.targets.join_queue(task_state.name(), targets, since)
         } else {
             self.targets.leave_queue(task_state.name())

@@ -6,6 +6,7 @@
 
 pub(super) mod behind;
 mod drift_timer;
+mod queue;
 mod report;
 mod requests;
 mod retry;
@@ -554,19 +555,18 @@ impl TaskState {
         }
     }
 
-    /// Whether the run that is due yields to all others, because it is a drift check or a repeat.
-    pub(super) fn goes_last(&self) -> bool {
-        matches!(self.due_run(), Some((RunKind::DriftCheck, _))) || self.is_repeat_due()
-    }
-
     /// Whether the next run repeats a command that is in sync.
     fn is_repeat_due(&self) -> bool {
         self.one_off.is_none() && self.pending_trigger().is_some_and(|trigger| self.is_repeat(trigger))
     }
 
     fn is_repeat(&self, trigger: Trigger) -> bool {
-        let is_applied = self.applied().difference().is_none() || self.has_applied_kept_inputs();
-        trigger == Trigger::Drift && self.definition.spec.repeats() && is_applied
+        trigger == Trigger::Drift && self.definition.spec.repeats() && self.has_applied_inputs()
+    }
+
+    /// Whether the task has applied everything that its guard allows.
+    pub(super) fn has_applied_inputs(&self) -> bool {
+        self.applied().difference().is_none() || self.has_applied_kept_inputs()
     }
 
     /// Whether the current run, if it succeeds, leaves nothing to record or to pass on to other tasks.

@@ -32,13 +32,12 @@ impl TaskStateId {
 }
 
 /// A task's position in the ready queue. Tasks whose latest run was interrupted go first, because that run may be
-/// partially applied. After that, tasks are ordered by due time, then by configuration order. Drift checks and
-/// repeats go last.
+/// partially applied. After that, tasks are ordered by [`TaskState::queued_at`], then by configuration order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadyQueueKey {
     goes_last: bool,
     is_uninterrupted: bool,
-    since: Duration,
+    queued_at: Duration,
     pub(super) id: TaskStateId,
 }
 
@@ -504,7 +503,7 @@ impl IndexKeys {
             ready_key: task_state.ready_since().map(|since| ReadyQueueKey {
                 goes_last: task_state.goes_last(),
                 is_uninterrupted,
-                since,
+                queued_at: task_state.queued_at(since),
                 id,
             }),
             waits_for_capacity: task_state.one_off.is_none()

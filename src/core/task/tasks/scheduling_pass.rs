@@ -44,6 +44,10 @@ impl SchedulingPass<'_> {
             changed |= self.fail_run_blocked_by_guard(id, at);
             self.update_sync_status(id, at);
             changed |= self.drop_trigger_of_loss(id, at);
+            // The sync status decides the task's place in the queues of its targets.
+            if self.scheduler.queue_for_targets(&self.task_states[id]) {
+                changed |= self.update_obstacles(id, at);
+            }
         }
         if self.scheduler.is_leader() {
             changed |= self.start_ready(at);

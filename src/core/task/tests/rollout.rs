@@ -11,6 +11,7 @@ mod outages;
 mod outputs;
 mod per_service;
 mod pools;
+mod queue;
 mod repeats;
 mod skips;
 mod stalls;

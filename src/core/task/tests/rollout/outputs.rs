@@ -44,6 +44,20 @@ fn a_busy_target_delays_only_the_tasks_that_use_it() {
 }
 
 #[test]
+fn a_change_does_not_wait_for_an_upstream_run_that_changes_nothing() {
+    let mut world = pair(0, |firewall, balancer| {
+        firewall.run.rollout.targets = ["x".to_owned()].into();
+        balancer.condition = on_services("balancer", &["web", "api"]).condition;
+        balancer.run.rollout.after = ["firewall".into()].into();
+    });
+    world.request("other").unwrap();
+    world.check_prints("web", 1);
+    assert_eq!(world.active(), ["other"], "the check output may change the firewall's outputs");
+    world.check_prints("api", 0);
+    assert_eq!(world.active(), ["other", "balancer"]);
+}
+
+#[test]
 fn an_after_dependency_also_waits_for_the_upstream_buffer_period() {
     let mut world = pair(0, |firewall, balancer| {
         firewall.buffer = Some(buffer(300));
@@ -64,6 +78,7 @@ fn pair(min_interval: u64, adjust: impl Fn(&mut TaskSpec, &mut TaskSpec)) -> Wor
     balancer.inputs.push(ModuleInput::Outputs(["firewall".into()].into()));
     adjust(&mut firewall, &mut balancer);
     let mut world = site(vec![balancer, firewall, at("other", &["x"])], min_interval);
+    world.data(&service("api"), listed(""));
     world.register("a:1");
     assert_eq!(world.active(), ["firewall"], "the balancer waits for the first outputs");
     world.export("firewall", Outcome::Success);
