@@ -60,6 +60,14 @@ impl TaskState {
         self.schedule.next_drift_check = None;
     }
 
+    /// Makes a command's repeat due if it has not succeeded under this leader. Call it for a run that does not apply all
+    /// instances: the device may have lost them while no agent led, or the previous leader may have had a repeat queued.
+    pub(in crate::task) fn repeat_after_failover(&mut self, at: Moment) {
+        if self.definition.spec.repeats() && self.applied().inputs_taken_at().is_none() {
+            self.check_drift_after_outage(at);
+        }
+    }
+
     /// Records the result of a check that started at this time. After an outage, a failed one is repeated with a
     /// backoff, because a port opens before the API behind it works.
     pub(in crate::task) fn record_drift_check(&mut self, started_at: Option<Duration>, has_failed: bool, at: Moment) {

@@ -9,7 +9,7 @@ use crate::definition::spec::Buffer;
 use crate::resource_changes::ResourceChanges;
 use crate::rollout::{Effect, KeepHashes, RolloutOrder};
 use crate::task::drift::DriftState;
-use crate::task::incremental::restarts_drift_interval;
+use crate::task::incremental::{adds_all, restarts_drift_interval};
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
@@ -87,6 +87,10 @@ impl AttemptCompletion<'_> {
             .and_then(|run| self.task_state.schedule.first_tick_since(run.started_at, self.at.wall));
         if outcome == Outcome::Success {
             self.task_state.record_run_time(self.at);
+        }
+        let is_incremental = self.task_state.definition.spec.run.lists_changes && !adds_all(self.task_state);
+        if outcome == Outcome::Unchanged || outcome == Outcome::Success && is_incremental {
+            self.task_state.repeat_after_failover(self.at);
         }
         match self.outcome_after_cancel(outcome) {
             outcome if self.task_state.regular_run().is_none() => self.finish_one_off(outcome),

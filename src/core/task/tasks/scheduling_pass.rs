@@ -225,6 +225,7 @@ impl SchedulingPass<'_> {
         let is_only_a_loss = keep::is_only_a_loss(&self.task_states[id]);
         if is_only_a_loss {
             self.task_states[id].pending = None;
+            self.task_states[id].repeat_after_failover(at);
             self.update_obstacles(id, at);
         }
         is_only_a_loss

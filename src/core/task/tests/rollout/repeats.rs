@@ -1,5 +1,6 @@
 //! Commands that correct drift by running again when they are idle.
 
+use super::skips::in_sync;
 use super::*;
 
 const EVERY: f64 = 60.0;
@@ -117,4 +118,50 @@ fn a_change_replaces_a_waiting_repeat_and_gets_its_buffer_period() {
     assert_eq!(world.starts, []);
     world.pass(1.0);
     assert_eq!(world.take_starts(), ["lb services 0"]);
+}
+
+#[test]
+fn a_command_that_a_new_leader_skips_gets_one_ordinary_repeat() {
+    let mut commit = on_services("commit", &["web"]);
+    commit.run.rollout.after.insert("lb".into());
+    let mut world = in_sync(vec![balancer(), commit], 0);
+    let events = world.events("lb");
+    world.restart();
+    world.check_prints("web", 0);
+    assert_eq!(world.execute_all(), ["lb skipped", "commit skipped", "lb drift"]);
+    assert_eq!(world.events("lb"), events);
+    world.check_prints("web", 1);
+    world.pass(EVERY - 1.0);
+    assert_eq!(world.execute_all(), ["lb skipped", "commit skipped"]);
+    world.pass(0.0);
+    assert_eq!(world.starts, []);
+}
+
+#[test]
+fn a_repeat_follows_a_new_leaders_run_that_lists_only_changes() {
+    for lists_changes in [false, true] {
+        let mut task = balancer();
+        task.run.lists_changes = lists_changes;
+        let mut world = in_sync(vec![task], 0);
+        world.restart();
+        world.register("a:1 b:1");
+        assert_eq!(world.execute(), "lb take-over");
+        world.pass(0.0);
+        let added = world.starts.first().map(|start| start.instance_changes.as_ref().unwrap().added.len());
+        assert_eq!(added, lists_changes.then_some(2));
+    }
+}
+
+#[test]
+fn the_repeat_after_a_restart_respects_a_guard() {
+    for keeps_instances in [false, true] {
+        let mut task = balancer();
+        task.run.keeps_instances = keeps_instances;
+        task.guards.min_instances = Some(1);
+        let mut world = in_sync(vec![task], 0);
+        world.restart();
+        world.register("");
+        world.pass(0.0);
+        assert_eq!(world.apply_all(), Vec::from_iter(keeps_instances.then_some("lb a:1")));
+    }
 }
