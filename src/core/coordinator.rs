@@ -269,10 +269,16 @@ impl Coordinator {
         applied::new_queries_among(queries, &self.state)
     }
 
-    /// Handles a complete new result for an [`Output::Watch`] query.
-    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, time: Time) {
+    /// Handles complete new results of [`Output::Watch`] queries, in the order of their arrival.
+    pub fn handle_data(&mut self, responses: impl IntoIterator<Item = (Query, Arc<Data>, ResponseInfo)>, time: Time) {
         self.state.time = time;
-        self.state.tasks.inputs().handle_data(query, data, info, time.moment());
+        self.state.tasks.inputs().handle_data(responses, time.moment());
+    }
+
+    /// See [`task::Tasks::find_outdated_choice`].
+    #[cfg(feature = "testing")]
+    pub fn find_outdated_choice(&self) -> Option<&TaskName> {
+        self.state.tasks.find_outdated_choice()
     }
 
     /// Records the pods behind an inventory's instances. They arrive before the data that lists those instances.

@@ -42,7 +42,8 @@
 //! (`records/tasks/decoder.rs`). The exceptions are:
 //!
 //! - Failovers, reloads, periodic checks, deployments, `task wait` and requests with a restricted token scan all tasks.
-//! - A run in a chain visits that chain's tasks. Redefining a task in a chain or pool recomputes all chains.
+//! - A change in a chain visits the tasks that it affects (`rollout/order/affected.rs`), and a task's first success
+//!   visits all that follow it. Redefining a task in a chain or pool recomputes all chains.
 //! - Adding the first user of a query may scan all watches, and removing the last one rebuilds them.
 //! - Each scheduling pass checks every task that reads outputs.
 

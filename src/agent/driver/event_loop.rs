@@ -193,6 +193,7 @@ impl EventLoop {
         while let Ok(success) = queues.successes.try_recv() {
             self.coordinator.handle_event(&Event::RunSucceeded(success), time());
         }
+        let mut updates = Vec::new();
         let exit_reason = loop {
             if let Some(exit) = self.execute_outputs().await {
                 break exit;
@@ -223,7 +224,7 @@ impl EventLoop {
                 Some(result) = self.execution.revisions.read_results.recv() => {
                     self.execution.revisions.handle_read(result, &mut self.coordinator, time());
                 }
-                Some(update) = queues.updates.recv() => self.handle_update(update),
+                1.. = queues.updates.recv_many(&mut updates, usize::MAX) => self.handle_updates(std::mem::take(&mut updates)),
                 Some(()) = queues.reload_signal.recv() => self.begin_reload(None),
                 Ok(()) = queues.death_notification.changed() => {
                     let notification = queues.death_notification.borrow_and_update().clone();
@@ -255,7 +256,7 @@ impl EventLoop {
                     self.publish();
                 }
                 Some(reports) = queues.probes.eligibility_reports.recv() => self.coordinator.handle_eligibility_reports(&reports, time()),
-                _ = source_health_timer.tick(), if self.sources.is_watching() => self.handle_update(Update::Health),
+                _ = source_health_timer.tick(), if self.sources.is_watching() => self.update_faults(),
                 _ = progress_timer.tick(), if self.coordinator.has_runs() => {
                     if self.publisher.has_unpublished_progress(&self.execution.runner.progress) {
                         self.publish();
@@ -442,22 +443,32 @@ impl EventLoop {
         self.coordinator.handle_call(id, call, time());
     }
 
-    fn handle_update(&mut self, update: Update) {
-        match update {
-            // Stale update from a canceled watch. A new watch repeats the query.
-            Update::Data { query, .. } if !self.sources.watches(&query) => {}
-            Update::Data { query, data, info, received_at } => {
-                tracing::debug!(%query, took = ?received_at.elapsed(), "the tasks have new data from {}", query.source());
-                self.coordinator.handle_data(&query, &data, info, time());
+    fn handle_updates(&mut self, updates: Vec<Update>) {
+        let mut responses = Vec::new();
+        for update in updates {
+            // The other updates describe the responses that precede them.
+            if !matches!(update, Update::Data { .. }) {
+                self.coordinator.handle_data(std::mem::take(&mut responses), time());
             }
-            Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
-            Update::Refreshed { query, requested_at } => self.coordinator.handle_refreshed(&query, requested_at),
-            Update::Health => {
-                if let Some(faults) = self.sources.changed_faults() {
-                    self.coordinator.handle_faults(faults, time());
-                    self.publish();
+            match update {
+                // Stale update from a canceled watch. A new watch repeats the query.
+                Update::Data { query, .. } if !self.sources.watches(&query) => {}
+                Update::Data { query, data, info, received_at } => {
+                    tracing::debug!(%query, took = ?received_at.elapsed(), "the tasks have new data from {}", query.source());
+                    responses.push((query, data, info));
                 }
+                Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
+                Update::Refreshed { query, requested_at } => self.coordinator.handle_refreshed(&query, requested_at),
+                Update::Health => self.update_faults(),
             }
+        }
+        self.coordinator.handle_data(responses, time());
+    }
+
+    fn update_faults(&mut self) {
+        if let Some(faults) = self.sources.changed_faults() {
+            self.coordinator.handle_faults(faults, time());
+            self.publish();
         }
     }
 

@@ -109,6 +109,15 @@ impl Query {
         }
     }
 
+    /// Returns the services that the query selects by name, or `None` if it has no names.
+    pub(crate) fn service_names(&self) -> Option<Vec<&String>> {
+        match self {
+            Self::Inventory(InventoryQuery { services: Selector::Names(names), .. }) => Some(names.iter().collect()),
+            Self::Consul(ConsulQuery::Service(query)) => Some(vec![&query.name]),
+            _ => None,
+        }
+    }
+
     /// Whether the source also returns the instances that are not passing. The leader sets them aside, and uses them only
     /// to decide which ones a task with `per_service` keeps.
     pub fn includes_failing(&self) -> bool {

@@ -7,6 +7,7 @@ use super::{Data, Instance};
 
 /// A query result, with precomputed hashes shared by all tasks that use the query.
 #[derive(Debug, Clone)]
+#[cfg_attr(any(test, feature = "testing"), derive(PartialEq))]
 pub(crate) struct QueryResult {
     pub(crate) data: Arc<Data>,
     /// The hashed name and the hashed contents of each instance.

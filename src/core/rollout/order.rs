@@ -14,6 +14,7 @@
 //! The exceptions are an expired `remove_within`, and an old address that `min_instances` prevents the later task from
 //! dropping.
 
+mod affected;
 mod changes;
 mod choice;
 mod failing;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 
+use self::affected::ChoiceIndex;
 pub use self::changes::{ChangedInstance, InstanceChanges};
 pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
@@ -72,6 +74,7 @@ pub struct RolloutOrder {
     now: Duration,
     /// Tasks whose inputs must be chosen again.
     outdated: BTreeSet<TaskName>,
+    index: ChoiceIndex,
     /// The last inputs of the outdated tasks that have left their chain.
     unchained_results: BTreeMap<TaskName, ResultsByQuery>,
     /// Tasks whose progress must be written, or deleted.
@@ -88,9 +91,12 @@ struct DependencyNode {
     possibly_applied: IdSet,
     /// The chosen inputs, or `None` while a query response is missing.
     choice: Option<ChosenInstances>,
+    chosen_at: Duration,
+    /// When the inputs are chosen again for the changes of later tasks since `chosen_at`.
+    collects_until: Option<Duration>,
     fallbacks: Fallbacks,
     failing: FailingInstances,
-    /// When the inputs must be chosen again, because a delay in `choice`, `fallbacks` or `failing` expires.
+    /// When the inputs must be chosen again, because one of the delays above expires.
     timer: Option<Duration>,
     outputs_changed: bool,
     /// The successful runs of earlier tasks that have already triggered this task.
@@ -131,7 +137,7 @@ pub struct ChangedInputs {
     /// The affected task.
     pub task: TaskName,
     /// The queries whose result changed for this task.
-    pub queries: Vec<Query>,
+    pub queries: BTreeSet<Query>,
     /// Whether one of those results changed in more than the output of health checks.
     pub alters_inputs: bool,
     /// Whether the task gained or lost an instance, provided that other tasks in its chain also have instances.
@@ -148,7 +154,7 @@ impl ChangedInputs {
     /// Adds a query if its result changed.
     fn compare(&mut self, query: &Query, old: Option<&QueryResult>, new: &QueryResult) {
         if old.is_none_or(|old| old.data != new.data) {
-            self.queries.push(query.clone());
+            self.queries.insert(query.clone());
             self.alters_inputs |= old.is_none_or(|old| old.digest != new.digest);
         }
     }
@@ -215,6 +221,7 @@ impl RolloutOrder {
         self.output_consumers = consumers.map(|(task, _)| task.clone()).collect();
         self.timers.retain(|(_, task)| positions.contains_key(task));
         for (task, node) in self.nodes.extract_if(.., |task, _| !positions.contains_key(task)) {
+            self.index.replace(&task, node.choice.as_ref(), None);
             self.unchained_results.extend(node.choice.map(|choice| (task.clone(), choice.results)));
             self.outdated.insert(task.clone());
             self.unsaved.insert(task);
@@ -231,12 +238,6 @@ impl RolloutOrder {
             }
             self.outdated.insert(task);
         }
-    }
-
-    /// Records that one of the task's queries has a new response, started failing, or recovered.
-    pub fn record_result(&mut self, task: &TaskName) {
-        let Some(DependencyNode { position, .. }) = self.nodes.get(task) else { return };
-        self.outdated.extend(position.downstream.iter().chain(&position.upstream).chain([task]).cloned());
     }
 
     /// Schedules the fallbacks of all pools for reevaluation, because the set of failing queries changed.
@@ -341,8 +342,9 @@ impl RolloutOrder {
         self.update_failing(results);
         for task in self.outdated.clone() {
             let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
-            if let Some((current_instances, may_have_applied)) =
-                new_node.and_then(|it| it.listed_instances(&self.source_instances).zip(applied_filter(&task)))
+            if let Some(node) = new_node
+                && let Some(may_have_applied) = applied_filter(&task)
+                && let Some(current_instances) = node.listed_instances(&self.source_instances)
             {
                 let possibly_applied = progress::group_by_query(
                     progress::entries(&current_instances).filter(|it| may_have_applied(it.instance)),
@@ -352,14 +354,7 @@ impl RolloutOrder {
         }
         let mut changes = Vec::new();
         while let Some(task) = self.outdated.pop_first() {
-            let chooser = Chooser {
-                nodes: &self.nodes,
-                results,
-                source_instances: &self.source_instances,
-                is_failing,
-                rules: self.rules,
-                now,
-            };
+            let chooser = self.chooser(results, is_failing);
             let evaluation =
                 self.nodes.get(&task).map(|node| (chooser.choose(node), self.triggering_successes(&node.position)));
             let fallbacks_changed = changed_pools.contains(&task);
@@ -375,7 +370,10 @@ impl RolloutOrder {
                 changed.instances_changed &= !node.position.upstream.is_empty() || !node.position.downstream.is_empty();
                 changed.outputs_changed = std::mem::take(&mut node.outputs_changed);
                 changed.is_due = has_new_success(&successes, &node.notified_successes);
+                self.index.replace(&changed.task, node.choice.as_ref(), choice.as_ref());
                 node.choice = choice;
+                node.chosen_at = now;
+                node.collects_until = None;
                 node.notified_successes = successes;
                 self.reset_timer(&changed.task);
             }
@@ -595,7 +593,7 @@ impl RolloutOrder {
             }
         }
         for task in &changed {
-            self.record_result(task);
+            self.invalidate_chain(task);
         }
         changed
     }
@@ -611,19 +609,27 @@ impl RolloutOrder {
     }
 
     /// Updates the cached instance lists from the latest query responses. A new response marks every task that uses it
-    /// as outdated, so the lists of the other tasks are current.
+    /// as outdated, so the lists of the other tasks are current. The tasks that its instances affect become outdated too.
     fn refresh_source_instances(&mut self, results: &ResultsByQuery) {
+        let mut affected = Vec::new();
         let outdated_nodes = self.outdated.iter().filter_map(|task| self.nodes.get(task));
         for query in outdated_nodes.flat_map(|node| &node.position.queries) {
-            let Some(Data::Services(list)) = results.get(query).map(|result| &*result.data) else {
-                self.source_instances.remove(query);
-                continue;
-            };
             let cached = self.source_instances.get(query);
-            if cached.is_none_or(|old| !Arc::ptr_eq(&old.list, list)) {
-                self.source_instances.insert(query.clone(), Instances::new(Arc::clone(list), cached));
-            }
+            let latest = match results.get(query).map(|result| &*result.data) {
+                Some(Data::Services(list)) if cached.is_some_and(|old| Arc::ptr_eq(&old.list, list)) => continue,
+                Some(Data::Services(list)) => Some(Instances::new(Arc::clone(list), cached)),
+                _ if cached.is_none() => continue,
+                _ => None,
+            };
+            let [old_ids, new_ids] = [cached, latest.as_ref()]
+                .map(|instances| instances.map(|it| Arc::clone(&it.id_set)).unwrap_or_default());
+            affected.extend(self.index.affected_by(&old_ids, &new_ids));
+            match latest {
+                Some(instances) => self.source_instances.insert(query.clone(), instances),
+                None => self.source_instances.remove(query),
+            };
         }
+        self.outdated.extend(affected);
     }
 
     /// Returns the runs that a task must follow with a run of its own: the latest success of each task in `after`, or
@@ -636,17 +642,9 @@ impl RolloutOrder {
         tasks.iter().filter_map(|task| Some((task.clone(), run(&self.nodes.get(task)?.progress)?))).collect_map()
     }
 
-    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut DependencyProgress)) {
-        let Some(node) = self.nodes.get_mut(task) else { return };
-        node.progress.epoch = self.epoch.0;
-        node.update(change);
-        let ChainPosition { is_pool, keeps_instances, per_service, .. } = node.position;
-        if self.has_current_positions && !is_pool && !keeps_instances && !per_service {
-            node.progress.clear_last_applied();
-        }
-        self.outdated.extend(node.position.dependents.iter().cloned());
-        self.unsaved.insert(task.clone());
-        self.record_result(task);
+    fn chooser<'a>(&'a self, results: &'a ResultsByQuery, is_failing: &'a dyn Fn(&Query) -> bool) -> Chooser<'a> {
+        let Self { nodes, source_instances, rules, now, .. } = self;
+        Chooser { nodes, results, source_instances, is_failing, rules: *rules, now: *now }
     }
 }
 
@@ -665,7 +663,10 @@ impl DependencyNode {
 
     fn poll_timeout(&self) -> Option<Duration> {
         let choice = self.choice.as_ref().and_then(|it| it.expires_at);
-        [choice, self.fallbacks.poll_timeout(), self.failing.poll_timeout()].into_iter().flatten().min()
+        [choice, self.collects_until, self.fallbacks.poll_timeout(), self.failing.poll_timeout()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns the instances that one of the task's queries lists. Failing ones that the task keeps count as listed.
@@ -699,11 +700,26 @@ impl DependencyNode {
     /// Assigns an applied instance to the query that listed it, or to its successor if the condition changed. A query
     /// that falls back is the last resort, because it retains every instance that is applied under it.
     fn assign_to_query<'a>(&'a self, entry: ListedInstance<'a>) -> Option<ListedInstance<'a>> {
-        let queries = &self.position.queries;
-        let successors = queries.iter().filter(|query| query.may_list(&entry.instance.name));
-        let same_query = queries.iter().find(|query| *query == entry.query);
-        let query = same_query.or_else(|| successors.min_by_key(|query| self.fallbacks.get(query).is_some()))?;
+        let successors = || self.position.queries_for(&entry.instance.name);
+        let same_query = self.position.query_set.get(entry.query);
+        let query = same_query.or_else(|| successors().min_by_key(|query| self.fallbacks.get(query).is_some()))?;
         Some(ListedInstance { query, ..entry })
+    }
+
+    /// Whether an instance is listed by one of the task's queries that `other` does not have.
+    fn lists_apart_from(
+        &self,
+        other: &Self,
+        entry: &ListedInstance<'_>,
+        source_instances: &BTreeMap<Query, Instances>,
+    ) -> bool {
+        // An edited query may list the instances of the service that it replaced.
+        let replaced = self.fallbacks.queries().chain(self.failing.queries());
+        self.position.queries_for(&entry.instance.name).chain(replaced).any(|query| {
+            self.instances(query, source_instances).is_some_and(|instances| instances.id_set.contains(&entry.id))
+                && self.position.query_set.contains(query)
+                && !other.position.query_set.contains(query)
+        })
     }
 
     fn record_end(&mut self, effect: Effect) {

@@ -21,6 +21,9 @@ use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 /// The maximum time that a task waits for the tasks whose outputs it reads. This limits the impact of a hung run.
 const UPSTREAM_WAIT_MAX: Duration = Duration::from_mins(10);
 
+/// How many of the tasks that must apply a change first are named in an obstacle.
+const DEFERRED_SHOWN: usize = 5;
+
 /// All state that obstacles are derived from. Any change to it must mark the affected tasks as dirty.
 #[derive(Clone, Copy)]
 pub(super) struct Gate<'a> {
@@ -378,7 +381,14 @@ fn current_upstream_wait(task_state: &TaskState) -> Option<&Obstacle> {
 
 /// Returns the obstacle for instance changes that other tasks in the chain must apply first.
 fn deferred_obstacle(changes: &[DeferredChanges], remove_within: Option<Duration>) -> Option<Obstacle> {
-    let text = changes.iter().map(ToString::to_string).reduce(|joined, next| format!("{joined}, and {next}"))?;
+    let mut text = changes
+        .iter()
+        .take(DEFERRED_SHOWN)
+        .map(ToString::to_string)
+        .reduce(|all, next| format!("{all}, and {next}"))?;
+    if changes.len() > DEFERRED_SHOWN {
+        text = format!("{text}; in all, it waits for {} tasks", changes.len());
+    }
     Some(ObstacleKind::Order.self_clearing(match remove_within {
         _ if !changes.iter().any(|it| it.is_removal) => text,
         Some(limit) => format!("{text}; `remove_within` limits this wait to {}", duration::show(limit)),

@@ -121,6 +121,12 @@ impl Sources {
         changes
     }
 
+    /// See [`RolloutOrder::find_outdated_choice`].
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn find_outdated_choice(&self) -> Option<&TaskName> {
+        self.order.find_outdated_choice(&self.data, &|query| self.faults.contains_key(query))
+    }
+
     /// Increments the version of a task's inputs.
     pub(super) fn increment_version(&mut self, task: &TaskName) {
         *self.versions.entry(task.clone()).or_default() += 1;
@@ -143,6 +149,7 @@ impl Sources {
     /// Drops all responses, faults and active waits.
     pub(super) fn clear_results(&mut self) {
         self.data.clear();
+        self.order.invalidate_all();
         self.response_infos.clear();
         self.accepted_hidden.clear();
         self.faults.clear();

@@ -12,6 +12,7 @@ use chrono::{DateTime, Local};
 use quorate_cluster::collections::Collect as _;
 
 use super::history::History;
+use super::next::Actor;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::task_state::{Moment, Run, TaskState};
@@ -433,17 +434,23 @@ impl TaskStates {
         &mut self,
         report: impl Fn(&Self, &TaskState) -> TaskReport,
     ) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
-        if !self.stale_reports.is_empty() {
-            // Their next step depends on that of another task.
-            self.stale_reports.extend(&self.indexes.before_first_run);
-        }
-        for id in std::mem::take(&mut self.stale_reports) {
+        let needs_operator =
+            |report: &Arc<TaskReport>| report.next.as_ref().is_some_and(|it| it.actor == Actor::Operator);
+        let mut includes_waiting = false;
+        while let Some(id) = self.stale_reports.pop_first() {
             let task_state = &self.by_id[&id].task_state;
-            if !task_state.definition.is_hidden() {
-                let report = Arc::new(report(self, task_state));
-                self.reports.set(id.position(), report);
-                self.specs.set(id.position(), task_state.definition.effective_spec());
+            if task_state.definition.is_hidden() {
+                continue;
             }
+            let report = Arc::new(report(self, task_state));
+            // The next step of a task that waits for this one says whether an operator must act here.
+            if !includes_waiting && self.reports.get(task_state.name()).into_iter().chain([&report]).any(needs_operator)
+            {
+                includes_waiting = true;
+                self.stale_reports.extend(&self.indexes.before_first_run);
+            }
+            self.reports.set(id.position(), report);
+            self.specs.set(id.position(), task_state.definition.effective_spec());
         }
         (self.reports.clone(), self.specs.clone())
     }

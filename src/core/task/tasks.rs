@@ -485,6 +485,14 @@ impl Tasks {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
+impl Tasks {
+    /// Returns a task of a chain whose instances differ from those that choosing for all tasks again would give it.
+    pub fn find_outdated_choice(&self) -> Option<&TaskName> {
+        self.sources.find_outdated_choice().filter(|_| self.scheduler.is_leader())
+    }
+}
+
 /// For the tests that compare the indexes and cached reports with the tasks themselves.
 #[cfg(test)]
 impl Tasks {

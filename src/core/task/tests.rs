@@ -206,6 +206,7 @@ impl World {
 
     fn drain(&mut self) {
         self.tasks.process_changes(self.now);
+        assert_eq!(self.tasks.find_outdated_choice(), None);
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 TaskOutput::Start(start) => self.starts.push(start),

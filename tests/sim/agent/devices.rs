@@ -187,7 +187,7 @@ impl World {
             if world.process(life).is_some_and(|process| process.is_watching) {
                 let data = Arc::new(world.devices.data());
                 world.with_coordinator(life, |it, time| {
-                    it.handle_data(&services_query(), &data, ResponseInfo::default(), time);
+                    it.handle_data([(services_query(), data, ResponseInfo::default())], time);
                 });
                 world.with_coordinator(life, |it, _| it.handle_refreshed(&services_query(), requested_at));
             }

@@ -615,19 +615,19 @@ impl World {
                     return;
                 }
                 world.with_coordinator(life, |it, time| {
-                    it.handle_data(&scenario::query(), &data, ResponseInfo::default(), time);
+                    it.handle_data([(scenario::query(), data, ResponseInfo::default())], time);
                 });
                 let has_devices = world.scenario.has_devices();
                 if world.scenario.has_waits() {
                     let data = Arc::new(world.waits.data());
                     world.with_coordinator(life, |it, time| {
-                        it.handle_data(&scenario::services_query(), &data, ResponseInfo::default(), time);
+                        it.handle_data([(scenario::services_query(), data, ResponseInfo::default())], time);
                     });
                 } else if world.scenario.has_guarded() || world.scenario.is_unattended() || has_devices {
                     let data = Arc::new(if has_devices { world.devices.data() } else { world.guarded.data() });
                     let info = world.guarded.info.clone();
                     world.with_coordinator(life, |it, time| {
-                        it.handle_data(&scenario::services_query(), &data, info, time);
+                        it.handle_data([(scenario::services_query(), data, info)], time);
                     });
                 }
             }
@@ -646,6 +646,12 @@ impl World {
             };
             let Some(output) = process.coordinator.poll_output(load) else {
                 let timeout = process.coordinator.poll_timeout();
+                if let Some(task) = process.coordinator.find_outdated_choice().cloned() {
+                    self.fail(
+                        "outdated choice",
+                        format!("choosing the instances of {task} again gives another result"),
+                    );
+                }
                 self.check_reported_events(life);
                 if self.scenario.has_site() {
                     self.check_site(life);

@@ -161,7 +161,8 @@ impl World {
                 let data = Arc::new(Data::Services(listed.map(instance).collect::<Vec<_>>().into()));
                 if world.process(life).is_some_and(|process| process.is_watching) {
                     world.with_coordinator(life, |coordinator, time| {
-                        coordinator.handle_data(&query(includes_failing).into(), &data, ResponseInfo::default(), time);
+                        coordinator
+                            .handle_data([(query(includes_failing).into(), data, ResponseInfo::default())], time);
                     });
                 }
             });

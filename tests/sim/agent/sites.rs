@@ -118,7 +118,9 @@ impl World {
                 world.report_health(life, &query, true);
             }
             world.process(life).unwrap().source_status.answered.insert(query.clone());
-            world.with_coordinator(life, |it, time| it.handle_data(&query, &data, ResponseInfo::default(), time));
+            world.with_coordinator(life, |it, time| {
+                it.handle_data([(query.clone(), data, ResponseInfo::default())], time);
+            });
             world.report_health(life, &query, true);
             if let Some(requested_at) = requested_at {
                 world.with_coordinator(life, |it, _| it.handle_refreshed(&query, requested_at));

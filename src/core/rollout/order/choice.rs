@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
+use super::position::ChainPosition;
 use super::{ChangedInputs, DependencyNode, KeptInstances, ResultsByQuery};
 use crate::definition::{Data, Instance, Query, QueryResult};
 use crate::ids::TaskName;
@@ -27,6 +28,7 @@ const MAX_RESPONSE_SKEW: Duration = Duration::from_secs(10);
 
 /// The instances chosen for one task.
 #[derive(Debug, Default)]
+#[cfg_attr(any(test, feature = "testing"), derive(PartialEq))]
 pub(super) struct ChosenInstances {
     pub(super) by_query: InstancesByQuery,
     /// The chosen instances, in the form that runs and guards use.
@@ -41,6 +43,10 @@ pub(super) struct ChosenInstances {
     pub(super) unreachable_upstream: BTreeSet<TaskName>,
     /// When the next [`MAX_RESPONSE_SKEW`] or `remove_within` expires.
     pub(super) expires_at: Option<Duration>,
+    /// The instances whose presence in other tasks decides whether this task has them.
+    pub(super) undecided: BTreeSet<InstanceId>,
+    /// Whether it matters which queries of the earlier tasks are working.
+    pub(super) reads_upstream_health: bool,
     /// When the first responses arrived.
     first_response_at: Duration,
     /// The new instances that are withheld from the task, and when each appeared.
@@ -104,7 +110,9 @@ impl ChosenInstances {
     }
 
     fn record_deferred(&mut self, blocking_task: &TaskName, is_removal: bool) {
-        match self.deferred.iter_mut().find(|it| it.blocking_task == *blocking_task) {
+        // Removals are recorded task by task, and there may be thousands of later tasks.
+        let first_candidate = if is_removal { self.deferred.len().saturating_sub(1) } else { 0 };
+        match self.deferred[first_candidate..].iter_mut().find(|it| it.blocking_task == *blocking_task) {
             Some(changes) => changes.count += 1,
             None => self.deferred.push(DeferredChanges {
                 blocking_task: blocking_task.clone(),
@@ -135,8 +143,18 @@ pub(super) struct Chooser<'a> {
 struct RelatedTask<'a> {
     name: &'a TaskName,
     node: &'a DependencyNode,
-    /// The instances returned by the queries that this task does not share with the task being evaluated.
-    other_instances: BTreeSet<InstanceId>,
+}
+
+/// For each later task, the tasks with `remove_within` from the one being evaluated up to it.
+#[derive(Default)]
+struct RemovalLimits<'a>(BTreeMap<&'a TaskName, Vec<&'a ChainPosition>>);
+
+impl RemovalLimits<'_> {
+    /// Returns how long an instance is retained for a later task.
+    fn shortest(&self, later: &TaskName, instance: &Instance) -> Option<Duration> {
+        let watchers = self.0.get(later)?.iter().filter(|task| task.queries_for(&instance.name).next().is_some());
+        watchers.filter_map(|task| task.remove_within).min()
+    }
 }
 
 /// The removed instances that a task retains, by key.
@@ -153,20 +171,24 @@ impl<'a> Chooser<'a> {
         let mut choice = ChosenInstances {
             first_response_at: previous.map_or(self.now, |it| it.first_response_at),
             unreachable_upstream: self.unreachable_upstream(node),
+            reads_upstream_health: node.progress.provenance == Provenance::Restored,
+            // A kept instance returns only if the earlier tasks have it.
+            undecided: node.progress.baseline.iter().flat_map(entries).map(|entry| entry.id).collect_set(),
             ..ChosenInstances::default()
         };
-        let returning = self.returning_for_downstream(node);
-        let mut departing = removed_instances(node, &discovered);
+        let discovered_ids = ids(&discovered);
+        let returning = self.returning_for_downstream(node, &mut choice);
+        let mut departing = removed_instances(node, &discovered_ids);
         departing.extend(returning.values().filter(|it| !node.possibly_applied.contains(&it.id)));
         choice.pending_removals = self.first_seen_times(&departing, previous.map(|it| &it.pending_removals));
         let mut retained = self.retained_for_downstream(node, &departing, &returning, &mut choice);
 
-        let withheld = self.withheld_instances(node, &discovered, &retained, &mut choice);
+        let withheld = self.withheld_instances(node, &discovered, &discovered_ids, &retained, &mut choice);
         choice.pending_additions = self.first_seen_times(&withheld, previous.map(|it| &it.pending_additions));
         if withheld.is_empty() && retained.is_empty() {
             choice.results =
                 discovered.iter().map(|(query, _)| (query.clone(), self.result(node, query).clone())).collect_map();
-            choice.instance_ids = ids(&discovered);
+            choice.instance_ids = discovered_ids;
             choice.by_query = discovered;
             return Some(choice);
         }
@@ -225,21 +247,23 @@ impl<'a> Chooser<'a> {
         &self,
         node: &'a DependencyNode,
         discovered: &'b InstancesByQuery,
+        discovered_ids: &IdSet,
         retained: &RetainedInstances<'_>,
         choice: &mut ChosenInstances,
     ) -> Vec<ListedInstance<'b>> {
         let new_ids = match node.progress.provenance {
             _ if node.position.upstream.is_empty() => IdSet::default(),
-            Provenance::Restored => ids(discovered),
+            Provenance::Restored => Arc::clone(discovered_ids),
             Provenance::New | Provenance::Joined | Provenance::Success => {
-                Arc::new(difference(&ids(discovered), &node.possibly_applied))
+                Arc::new(difference(discovered_ids, &node.possibly_applied))
             }
         };
+        choice.undecided.extend(new_ids.iter());
         let mut withheld = Vec::new();
         if new_ids.is_empty() && retained.is_empty() {
             return withheld;
         }
-        let upstream_tasks = self.related_tasks(node, &node.position.upstream, Rule::AdditionsForward);
+        let upstream_tasks = self.related_tasks(&node.position.upstream, Rule::AdditionsForward);
         let retained_ids: BTreeSet<&String> = retained.values().map(|it| &it.instance.id).collect_set();
         for entry in entries(discovered) {
             // A moved instance keeps its key, so its new address must wait until the old one is removed.
@@ -267,16 +291,23 @@ impl<'a> Chooser<'a> {
 
     /// Returns the displaced instances that this task must add again, so that a later task can keep them. With a
     /// `remove_within`, no removed instance returns.
-    fn returning_for_downstream(&self, node: &DependencyNode) -> ReturningInstances<'a> {
+    fn returning_for_downstream(
+        &self,
+        node: &'a DependencyNode,
+        choice: &mut ChosenInstances,
+    ) -> ReturningInstances<'a> {
         let mut returning = ReturningInstances::new();
+        let mut limits = None;
         for (name, later) in node.position.downstream.iter().filter_map(|name| self.nodes.get_key_value(name)) {
-            let is_needed = |it: &ListedInstance<'_>| {
-                node.position.queries.contains(it.query)
-                    && self.removal_limit(node, name, it.instance).is_none()
-                    && node.may_receive(it, self.nodes)
-            };
-            let instances = later.returning_instances(self.source_instances).into_iter().filter(is_needed);
-            returning.extend(instances.map(|it| ((name, it.id), it)));
+            for entry in later.returning_instances(self.source_instances) {
+                choice.undecided.insert(entry.id);
+                if node.position.query_set.contains(entry.query)
+                    && limits.get_or_insert_with(|| self.removal_limits(node)).shortest(name, entry.instance).is_none()
+                    && node.may_receive(&entry, self.nodes)
+                {
+                    returning.insert((name, entry.id), entry);
+                }
+            }
         }
         returning
     }
@@ -290,21 +321,36 @@ impl<'a> Chooser<'a> {
         choice: &mut ChosenInstances,
     ) -> RetainedInstances<'a> {
         let mut retained = RetainedInstances::new();
-        if departing.is_empty() {
+        if departing.is_empty() || node.position.downstream.is_empty() {
             return retained;
         }
-        for downstream in self.related_tasks(node, &node.position.downstream, Rule::RemovalsBackward) {
+        choice.undecided.extend(departing.iter().map(|entry| entry.id));
+        let limits = self.removal_limits(node);
+        let positions = departing.iter().zip(0..).map(|(entry, position)| (entry.id, position)).collect_set();
+        let downstream_tasks = self.related_tasks(&node.position.downstream, Rule::RemovalsBackward);
+        for downstream in &downstream_tasks {
+            let candidates = if downstream.node.progress.provenance == Provenance::Restored || !returning.is_empty() {
+                (0..departing.len()).collect_set()
+            } else {
+                let shared_ids = downstream.node.possibly_applied.intersection(&choice.undecided);
+                let shared = shared_ids.flat_map(|id| positions.range((*id, 0)..=(*id, usize::MAX)));
+                shared.map(|(_, position)| *position).collect_set()
+            };
+            if candidates.is_empty() {
+                continue;
+            }
             let irremovable = self.irremovable_instances(downstream.node);
             let is_needed = |it: &&ListedInstance<'_>| {
                 downstream.node.may_have(it) && !irremovable.contains(&it.id)
                     || returning.contains_key(&(downstream.name, it.id))
             };
-            for entry in departing.iter().filter(is_needed) {
+            for entry in candidates.into_iter().map(|position| &departing[position]).filter(is_needed) {
                 // The condition may have changed. An instance that it deliberately excludes is no longer watched.
-                let is_watched =
-                    |it: &ListedInstance<'_>| it.query == entry.query || !downstream.other_instances.contains(&it.id);
+                let is_watched = |it: &ListedInstance<'_>| {
+                    it.query == entry.query || !downstream.node.lists_apart_from(node, it, self.source_instances)
+                };
                 let Some(entry) = node.assign_to_query(*entry).filter(is_watched) else { continue };
-                let limit = self.removal_limit(node, downstream.name, entry.instance);
+                let limit = limits.shortest(downstream.name, entry.instance);
                 match limit.map(|limit| choice.pending_removals[&entry.id].saturating_add(limit)) {
                     Some(deadline) if deadline <= self.now => continue,
                     Some(deadline) => choice.expire_at(deadline),
@@ -316,22 +362,21 @@ impl<'a> Chooser<'a> {
                 });
             }
         }
-        let mut later_nodes = node.position.downstream.iter().filter_map(|name| self.nodes.get(name));
-        let has_later_limit = later_nodes.any(|later| later.position.remove_within.is_some());
+        let has_later_limit = downstream_tasks.iter().any(|later| later.node.position.remove_within.is_some());
         choice.deferred.iter_mut().for_each(|changes| changes.has_later_limit = has_later_limit);
         retained
     }
 
-    /// Returns the shortest `remove_within` among this task and the tasks between it and `downstream`.
-    fn removal_limit(&self, node: &DependencyNode, downstream: &TaskName, instance: &Instance) -> Option<Duration> {
-        let downstream_nodes = node.position.downstream.iter().filter_map(|name| self.nodes.get(name));
-        let intermediate = downstream_nodes
-            .chain([node])
-            .map(|it| &it.position)
-            .filter(|position| position.downstream.contains(downstream));
-        let watchers =
-            intermediate.filter(|position| position.queries.iter().any(|query| query.may_list(&instance.name)));
-        watchers.filter_map(|position| position.remove_within).min()
+    fn removal_limits(&self, node: &'a DependencyNode) -> RemovalLimits<'a> {
+        let mut limits = RemovalLimits::default();
+        for between in node.position.downstream.iter().filter_map(|name| self.nodes.get(name)).chain([node]) {
+            if between.position.remove_within.is_some() {
+                for later in &between.position.downstream {
+                    limits.0.entry(later).or_default().push(&between.position);
+                }
+            }
+        }
+        limits
     }
 
     /// Returns the old addresses of moved instances, if `min_instances` prevents this task from dropping them. The task
@@ -342,7 +387,7 @@ impl<'a> Chooser<'a> {
             Some(discovered) if min > 0 => discovered,
             _ => return BTreeSet::new(),
         };
-        let moved = moved_instances(&removed_instances(node, &discovered), &discovered);
+        let moved = moved_instances(&removed_instances(node, &ids(&discovered)), &discovered);
         let mut remaining = BTreeSet::new();
         let is_live = |it: &ListedInstance<'_>| !node.position.is_pool || !self.is_stale(node, it.query);
         for entry in node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)).filter(is_live) {
@@ -373,26 +418,25 @@ impl<'a> Chooser<'a> {
             if is_exempt {
                 continue;
             }
-            let queries = &other.node.position.queries;
-            if queries.contains(query)
-                || other.other_instances.contains(&id)
+            if other.node.position.query_set.contains(query)
                 || other.node.possibly_applied.contains(&id)
+                || other.node.lists_apart_from(node, &entry, self.source_instances)
             {
                 return Some(other.name);
             }
-            let is_similar = |it: &&Query| {
-                it.source() == query.source()
-                    && it.may_list(&instance.name)
-                    && it.may_cover_datacenter(&instance.node_datacenter)
-            };
-            for similar_query in queries.iter().filter(is_similar) {
+            let is_similar =
+                |it: &&Query| it.source() == query.source() && it.may_cover_datacenter(&instance.node_datacenter);
+            for similar_query in other.node.position.queries_for(&instance.name).filter(is_similar) {
                 let appeared_at =
                     node.choice.as_ref().and_then(|it| it.unseen_upstream.get(&id).copied()).unwrap_or(self.now);
                 choice.unseen_upstream.insert(id, appeared_at);
                 if appeared_at + MAX_RESPONSE_SKEW > self.now {
                     choice.expire_at(appeared_at + MAX_RESPONSE_SKEW);
-                } else if self.source_instances.contains_key(similar_query) && !(self.is_failing)(similar_query) {
-                    continue;
+                } else {
+                    choice.reads_upstream_health = true;
+                    if self.source_instances.contains_key(similar_query) && !(self.is_failing)(similar_query) {
+                        continue;
+                    }
                 }
                 if appeared_at == choice.first_response_at {
                     choice.undecided_upstream = Some(other.name.clone());
@@ -445,27 +489,17 @@ impl<'a> Chooser<'a> {
     }
 
     /// Looks up these earlier or later tasks. Returns none if the ordering rule is disabled.
-    fn related_tasks(&self, node: &DependencyNode, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
+    fn related_tasks(&self, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
         if !self.rules.is_enabled(rule) {
             return Vec::new();
         }
-        let related_task = |name| {
-            let related_node = self.nodes.get(name)?;
-            let unshared_queries =
-                related_node.position.queries.iter().filter(|query| !node.position.queries.contains(query));
-            let other_ids = unshared_queries
-                .filter_map(|query| related_node.instances(query, self.source_instances))
-                .flat_map(Instances::iter)
-                .map(|(id, _)| id);
-            Some(RelatedTask { name, node: related_node, other_instances: other_ids.collect_set() })
-        };
-        names.iter().filter_map(related_task).collect()
+        names.iter().filter_map(|name| Some(RelatedTask { name, node: self.nodes.get(name)? })).collect()
     }
 }
 
 /// Returns the instances that a task may have applied but its source does not list, latest version first.
-fn removed_instances<'a>(node: &'a DependencyNode, discovered: &InstancesByQuery) -> Vec<ListedInstance<'a>> {
-    let removed = difference(&node.possibly_applied, &ids(discovered));
+fn removed_instances<'a>(node: &'a DependencyNode, discovered_ids: &IdSet) -> Vec<ListedInstance<'a>> {
+    let removed = difference(&node.possibly_applied, discovered_ids);
     if removed.is_empty() {
         return Vec::new();
     }

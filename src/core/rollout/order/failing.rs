@@ -80,6 +80,10 @@ impl FailingInstances {
         self.listings.get(query)
     }
 
+    pub(super) fn queries(&self) -> impl Iterator<Item = &Query> {
+        self.listings.keys()
+    }
+
     /// When the next kept instance leaves.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.own.expires_at
@@ -197,7 +201,7 @@ impl RolloutOrder {
             let Some(node) = self.nodes.get_mut(&task) else { continue };
             let decision = node.decide_failing(results, &self.source_instances, self.now).unwrap_or_default();
             if std::mem::replace(&mut node.failing.own, decision).kept != node.failing.own.kept {
-                self.record_result(&task);
+                self.invalidate_chain(&task);
             }
         }
         for task in &self.outdated {

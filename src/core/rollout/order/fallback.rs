@@ -32,6 +32,10 @@ impl Fallbacks {
         self.active.get(query)
     }
 
+    pub(super) fn queries(&self) -> impl Iterator<Item = &Query> {
+        self.active.keys()
+    }
+
     /// When [`Self::update`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.deadlines.values().copied().min()

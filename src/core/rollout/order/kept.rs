@@ -122,7 +122,7 @@ impl DependencyNode {
     pub(super) fn may_receive(&self, entry: &ListedInstance<'_>, nodes: &BTreeMap<TaskName, Self>) -> bool {
         let lacks = |earlier: &Self| {
             !earlier.definitely_applied.contains(&entry.id)
-                && earlier.position.queries.iter().any(|query| query.may_list(&entry.instance.name))
+                && earlier.position.queries_for(&entry.instance.name).next().is_some()
         };
         self.possibly_applied.contains(&entry.id)
             || !self.position.upstream.iter().filter_map(|name| nodes.get(name)).any(lacks)

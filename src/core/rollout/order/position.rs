@@ -27,12 +27,36 @@ pub(super) struct ChainPosition {
     pub(super) downstream: BTreeSet<TaskName>,
     /// The task's queries that list instances.
     pub(super) queries: Vec<Query>,
+    pub(super) query_set: BTreeSet<Query>,
+    /// The positions in `queries` by each service that the query names, in lower case. A regexp is under `None`.
+    queries_by_service: BTreeMap<Option<String>, Vec<usize>>,
     pub(super) exports_outputs: bool,
     pub(super) is_pool: bool,
     pub(super) keeps_instances: bool,
     pub(super) per_service: bool,
     pub(super) min_instances: usize,
     pub(super) remove_within: Option<Duration>,
+}
+
+impl ChainPosition {
+    fn with_queries(queries: Vec<Query>) -> Self {
+        let mut queries_by_service = BTreeMap::<_, Vec<_>>::new();
+        for (index, query) in queries.iter().enumerate() {
+            let lower_case = |names: Vec<&String>| names.iter().map(|name| Some(name.to_ascii_lowercase())).collect();
+            for name in query.service_names().map_or_else(|| vec![None], lower_case) {
+                queries_by_service.entry(name).or_default().push(index);
+            }
+        }
+        Self { query_set: queries.iter().cloned().collect_set(), queries, queries_by_service, ..Self::default() }
+    }
+
+    /// Returns the queries that [may list](Query::may_list) a service, in their order.
+    pub(super) fn queries_for<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Query> + use<'a> {
+        let keys = [Some(service.to_ascii_lowercase()), None];
+        let indexes = keys.iter().filter_map(|key| self.queries_by_service.get(key)).flatten().copied();
+        let indexes = indexes.filter(|index| self.queries[*index].may_list(service)).collect_set();
+        indexes.into_iter().map(|index| &self.queries[index])
+    }
 }
 
 /// Returns the positions of pools, and of tasks that have dependencies, dependents, stored outputs, `changes` or
@@ -51,14 +75,13 @@ pub(super) fn chain_positions(
             after: task.run.rollout.after.clone(),
             triggering_outputs: task.run.rollout.order_only.then(|| task.output_dependencies().cloned().collect_set()),
             ancestors: chains.upstream_tasks(task).map(|ancestor| ancestor.name.clone()).collect_set(),
-            queries: tracked_queries(task),
             is_pool: is_pool(task),
             keeps_instances: task.run.keeps_instances,
             per_service: task.run.per_service,
             exports_outputs: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
             remove_within: task.run.rollout.remove_within,
-            ..ChainPosition::default()
+            ..ChainPosition::with_queries(tracked_queries(task))
         };
         positions.insert(task.name.clone(), position);
     }

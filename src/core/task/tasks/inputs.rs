@@ -1,6 +1,6 @@
 //! Handles membership changes and source responses, and triggers the affected tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,13 +58,33 @@ impl InputHandler<'_> {
         self.task_states.request_scheduling();
     }
 
-    /// Handles a complete response to a query. A change triggers the tasks whose condition watches the query. Other
-    /// tasks that use it receive it on their next run. The first response only unblocks tasks that were waiting for it.
-    pub(crate) fn handle_data(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, at: Moment) {
+    /// Handles the complete responses that have arrived. A host that leaves changes hundreds of queries at once, and a task
+    /// that uses them all is evaluated only once.
+    pub(crate) fn handle_data(
+        &mut self,
+        responses: impl IntoIterator<Item = (Query, Arc<Data>, ResponseInfo)>,
+        at: Moment,
+    ) {
+        let mut affected = BTreeSet::new();
+        for (query, data, info) in responses {
+            affected.extend(self.store_response(&query, &data, info, at));
+        }
+        if affected.is_empty() {
+            return;
+        }
+        self.update_chain_inputs(ChangeOrigin::Source, at);
+        for id in affected {
+            guards::note_release(&mut self.task_states[id], self.sources, at);
+        }
+    }
+
+    /// Stores a response, and returns the tasks that use its query. A change triggers those whose condition watches it.
+    /// The others receive it on their next run. The first response only unblocks tasks that were waiting for it.
+    fn store_response(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, at: Moment) -> Vec<TaskStateId> {
         let has_same_info = self.sources.response_info(query) == Some(&info);
         let new_view = self.sources.set_response_info(query, info);
         let before = match self.sources.set_result(query, data, at.mono) {
-            Update::Unchanged if has_same_info && new_view.is_none() => return,
+            Update::Unchanged if has_same_info && new_view.is_none() => return Vec::new(),
             Update::Unchanged | Update::First => None,
             Update::Changed(before) => Some(before),
         };
@@ -82,11 +102,8 @@ impl InputHandler<'_> {
                 self.record_change(id, trigger, self.sources.alters_inputs(query, before), at);
             }
         }
-        self.update_chain_inputs(ChangeOrigin::Source, at);
-        for id in affected {
-            guards::note_release(&mut self.task_states[id], self.sources, at);
-        }
         self.task_states.request_scheduling();
+        affected
     }
 
     /// Lets the default guard pass the instances that the next responses to these queries hide.

@@ -107,6 +107,9 @@ impl SchedulingPass<'_> {
         let mut has_selected = false;
         self.propagate_rollout_changes(at);
         while let Some((id, executor)) = self.scheduler.next_to_start(self.task_states, at) {
+            if self.sources.order.stop_collecting(self.task_states[id].name()) {
+                self.update_chain_inputs(at);
+            }
             // A run started earlier in this pass may now block the task.
             self.update_obstacles(id, at);
             if self.task_states[id].ready_since().is_some() && !self.stop_guarded_first_apply(id) {

@@ -29,7 +29,7 @@ pub(super) fn instances(ids: &[&str]) -> Data {
 
 impl World {
     pub(super) fn data(&mut self, query: &Query, data: Data) {
-        self.tasks.inputs().handle_data(query, &Arc::new(data), ResponseInfo::default(), self.now);
+        self.tasks.inputs().handle_data([(query.clone(), Arc::new(data), ResponseInfo::default())], self.now);
         self.drain();
     }
 

@@ -17,7 +17,7 @@ impl World {
     }
 
     fn respond_empty(&mut self, name: &str, info: ResponseInfo) {
-        self.tasks.inputs().handle_data(&service(name), &Arc::new(instances(&[])), info, self.now);
+        self.tasks.inputs().handle_data([(service(name), Arc::new(instances(&[])), info)], self.now);
         self.drain();
     }
 

@@ -55,12 +55,10 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         2 if yes => tasks.handle_lease_lost(),
         2 => tasks.obstacles().begin_transfer(),
         3 => tasks.inputs().handle_members(&[member(&(b % 3).to_string())], at),
-        4..=7 => tasks.inputs().handle_data(
-            &query,
-            &Arc::new(instances(&["x", "y", "z"][..b % 4])),
-            crate::definition::ResponseInfo::default(),
-            at,
-        ),
+        4..=7 => {
+            let data = Arc::new(instances(&["x", "y", "z"][..b % 4]));
+            tasks.inputs().handle_data([(query, data, ResponseInfo::default())], at);
+        }
         8 => tasks
             .inputs()
             .handle_faults(yes.then(|| (query, crate::definition::QueryFault::new(why()))).into_iter().collect()),

@@ -1,5 +1,6 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
+mod affected;
 mod buffers;
 mod busy;
 mod incremental;

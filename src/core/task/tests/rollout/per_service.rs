@@ -256,7 +256,7 @@ fn a_task_that_gets_the_key_while_its_guard_trips_keeps_the_failing_instances() 
     let mut world = applied(vec![on_all_services("lb", false)], &["web-1"]);
     let failing_names = [hashed_name(&failing("web-1"))].into();
     let info = ResponseInfo { failing: failing_names, ..ResponseInfo::default() };
-    world.tasks.inputs().handle_data(&query(false), &Arc::new(Data::Services(Arc::default())), info, world.now);
+    world.tasks.inputs().handle_data([(query(false), Arc::new(Data::Services(Arc::default())), info)], world.now);
     world.drain();
     assert_eq!(world.reason("lb"), Some("guard"));
     world.replace(vec![balancer()]);
