@@ -38,7 +38,7 @@ pub use self::readiness::{EligibilityGate, ExpectedWork};
 pub use self::record::{HealthRecord, PolledMember};
 pub use self::report::{CertificateValidity, Duty, MemberReport, Observations, Shortfalls, WitnessAccess};
 pub use self::scope::TaskScope;
-pub use self::ssh_keys::KeyChecks;
+pub use self::ssh_keys::{KeyChecks, KeyUser};
 pub use self::targets::{CheckedTarget, FailedRuns, TargetChecks, UnreachableReports};
 pub use self::verdict::HealthVerdict;
 use crate::cluster::View;

@@ -11,7 +11,26 @@ use crate::revision::Digest;
 /// The options of OpenSSH's client that take a value.
 const OPTIONS_WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
-/// One pass over the keys of an agent's tasks. Agents identify a key by the hash of its path.
+/// The user that runs `ssh`, which ignores a key that its own user shares with others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyUser {
+    /// The agent's user.
+    Agent,
+    /// The user in the task's `run_as`.
+    RunAs,
+}
+
+impl KeyUser {
+    /// Identifies a key in an agent's reports. One file can work with `run_as` and be ignored without it.
+    fn key(self, path: &str) -> Digest {
+        match self {
+            Self::Agent => Digest::of(&path),
+            Self::RunAs => Digest::of(&(path, "run_as")),
+        }
+    }
+}
+
+/// One pass over the keys of an agent's tasks.
 #[derive(Debug, Default)]
 pub struct KeyChecks {
     /// The keys that other agents read. `None` while their reports are unknown.
@@ -30,12 +49,13 @@ impl KeyChecks {
     pub fn missing_key<'a, E>(
         &mut self,
         argv: &'a [String],
+        user: KeyUser,
         mut open: impl FnMut(&str) -> Result<(), E>,
     ) -> Option<(&'a str, E)> {
         let paths = key_paths(argv);
         let mut errors = Vec::new();
         for &path in &paths {
-            let key = Digest::of(&path);
+            let key = user.key(path);
             if !self.readable.contains(&key) {
                 match open(path) {
                     Ok(()) => drop(self.readable.insert(key)),
@@ -48,7 +68,10 @@ impl KeyChecks {
         }
         self.is_inconclusive |= self.of_peers.is_none();
         let of_peers = self.of_peers.as_ref()?;
-        errors.into_iter().find(|(path, _)| of_peers.contains(&Digest::of(path)))
+        // A key that works without `run_as` also passes the check with it. Agents of 0.8.0 report all keys that way.
+        errors
+            .into_iter()
+            .find(|(path, _)| [user, KeyUser::Agent].iter().any(|user| of_peers.contains(&user.key(path))))
     }
 
     /// Whether a key is unreadable, and it is not known yet whether another agent reads it.
@@ -57,7 +80,7 @@ impl KeyChecks {
     }
 }
 
-/// Returns the `-i` paths before the destination of an `ssh` command. Returns none if the command also names a key in
+/// Returns the `-i` paths before the remote command of `ssh`. Returns none if the command also names a key in
 /// a way that is not checked, because that key may be enough.
 fn key_paths(argv: &[String]) -> Vec<&str> {
     let mut paths = Vec::new();
@@ -65,7 +88,15 @@ fn key_paths(argv: &[String]) -> Vec<&str> {
     if !words.next().is_some_and(|program| Path::new(program).ends_with("ssh")) {
         return paths;
     }
-    while let Some(letters) = words.next().and_then(|word| word.strip_prefix('-')).filter(|rest| *rest != "-") {
+    let mut has_destination = false;
+    while let Some(word) = words.next().filter(|word| *word != "--") {
+        let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) else {
+            // Options may follow the destination. The next other word starts the remote command.
+            if std::mem::replace(&mut has_destination, true) {
+                break;
+            }
+            continue;
+        };
         // Options can be combined, and a value can be attached, as in `-4i/etc/key`.
         let Some(index) = letters.find(|letter| OPTIONS_WITH_VALUE.contains(letter)) else { continue };
         let (option, attached) = letters[index..].split_at(1);
@@ -95,17 +126,22 @@ mod tests {
     /// Checks a command on a machine that has only the file `/here`.
     fn missing(checks: &mut KeyChecks, line: &str) -> Option<String> {
         let open = |path: &str| if path == "/here" { Ok(()) } else { Err(()) };
-        checks.missing_key(&words(line), open).map(|(path, ())| path.to_owned())
+        checks.missing_key(&words(line), KeyUser::Agent, open).map(|(path, ())| path.to_owned())
     }
 
     #[test]
-    fn only_absolute_keys_before_the_destination_are_checked() {
+    fn only_absolute_keys_before_the_remote_command_are_checked() {
         for (line, expected) in [
             ("ssh -i /a host", vec!["/a"]),
             ("/usr/bin/ssh -T -o BatchMode=yes -p22 -i/a -4i /b -vi/c host", vec!["/a", "/b", "/c"]),
             ("ssh -l admin -oPort=22 -Llimit -i /a -- -i /b", vec!["/a"]),
             ("ssh -i /a host sed -i /b", vec!["/a"]),
-            ("ssh host -i /a", vec![]),
+            ("ssh host -i /a", vec!["/a"]),
+            ("ssh -i /a host -l admin -i/b sed -i /c", vec!["/a", "/b"]),
+            ("ssh -i /a host -o IdentityFile=/b", vec![]),
+            ("ssh -- host -i /a", vec![]),
+            ("ssh host -- -i /a", vec![]),
+            ("ssh host - -i /a", vec![]),
             ("ssh -E -i /a", vec![]),
             ("ssh -F /config -E /log -S /socket host", vec![]),
             ("ssh -i /a -i ~/.ssh/key host", vec![]),
@@ -129,6 +165,21 @@ mod tests {
         }
         assert!(!checks.is_inconclusive());
         assert_eq!(checks.readable, keys(&["/here"]));
+    }
+
+    #[test]
+    fn a_key_that_works_only_with_run_as_is_reported_separately() {
+        let argv = words("ssh -i /shared host");
+        let mut peer = KeyChecks::default();
+        peer.missing_key(&argv, KeyUser::RunAs, |_| Ok::<_, ()>(()));
+        let mut checks = KeyChecks::new(Some(peer.readable));
+        assert_eq!(checks.missing_key(&argv, KeyUser::Agent, |_| Err(())), None, "no agent can use it that way");
+        assert!(checks.missing_key(&argv, KeyUser::RunAs, |_| Err(())).is_some());
+
+        let mut checks = KeyChecks::new(Some(keys(&["/shared"])));
+        assert!(checks.missing_key(&argv, KeyUser::RunAs, |_| Err(())).is_some());
+        assert_eq!(checks.missing_key(&argv, KeyUser::RunAs, |_| Ok::<_, ()>(())), None);
+        assert!(checks.missing_key(&argv, KeyUser::Agent, |_| Err(())).is_some());
     }
 
     #[test]

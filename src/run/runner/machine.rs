@@ -13,7 +13,7 @@ use std::thread;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
-use quorate_core::health::KeyChecks;
+use quorate_core::health::{KeyChecks, KeyUser};
 use quorate_terraform::directory::DirectoryError;
 use quorate_terraform::template;
 use rustix::fs::{Access, StatVfsMountFlags};
@@ -123,7 +123,8 @@ impl<'a> MachineCheck<'a> {
                 .clone()?;
         }
         check_script(argv)?;
-        if let Some((path, error)) = self.keys.missing_key(argv, open_key) {
+        let user = if spec.run.run_as.is_some() { KeyUser::RunAs } else { KeyUser::Agent };
+        if let Some((path, error)) = self.keys.missing_key(argv, user, |path| check_key(path, user)) {
             return Err(MachineError::NoKey(path.to_owned(), error.to_string()));
         }
         template::local_errors(templates, &self.env)
@@ -223,9 +224,23 @@ fn check_script(argv: &[String]) -> Result<(), MachineError> {
     Ok(())
 }
 
-/// Opens a key and closes it again. Opening a named pipe could block, and a failed mount leaves a directory.
-fn open_key(path: &str) -> io::Result<()> {
-    if std::fs::metadata(path)?.is_file() { File::open(path).map(drop) } else { Err(io::Error::other("not a file")) }
+/// Checks that `ssh` would load a key, without reading it.
+fn check_key(path: &str, user: KeyUser) -> io::Result<()> {
+    let metadata = std::fs::metadata(path)?;
+    let is_own = user == KeyUser::Agent && metadata.uid() == rustix::process::getuid().as_raw();
+    // A public key selects a private one in `ssh-agent`, and needs no protection.
+    let is_public = Path::new(path).extension().is_some_and(|extension| extension == "pub");
+    // Opening a named pipe could block, and a failed mount leaves a directory.
+    let problem = if !metadata.is_file() {
+        "not a file"
+    } else if metadata.len() == 0 {
+        "the file is empty"
+    } else if is_own && !is_public && metadata.mode() & 0o077 != 0 {
+        "ssh ignores it, because the group or others have access: set its mode to 0600"
+    } else {
+        return File::open(path).map(drop);
+    };
+    Err(io::Error::other(problem))
 }
 
 /// Checks that this program exists, with the search rules of `execvp`.
@@ -245,7 +260,33 @@ pub fn check_program(name: &str, path: &str) -> Result<(), MachineError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn a_key_that_ssh_ignores_is_unreadable() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = |name: &str, content: &str, mode: u32| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, content).unwrap();
+            std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+            path.to_str().unwrap().to_owned()
+        };
+        let is_usable = |path: &str| [KeyUser::Agent, KeyUser::RunAs].map(|user| check_key(path, user).is_ok());
+        assert_eq!(is_usable(&key("private", "key", 0o400)), [true, true]);
+        assert_eq!(is_usable(&key("key.pub", "key", 0o644)), [true, true]);
+        assert_eq!(is_usable(&key("empty", "", 0o600)), [false, false]);
+        assert_eq!(is_usable(dir.path().to_str().unwrap()), [false, false]);
+        for mode in [0o640, 0o604, 0o620, 0o601] {
+            assert_eq!(is_usable(&key("shared", "key", mode)), [false, true], "{mode:o}");
+        }
+        // Only root can give a file away, and for any other user this one has another owner.
+        let foreign = key("foreign", "key", 0o640);
+        let is_root = std::os::unix::fs::chown(&foreign, Some(4243), None).is_ok();
+        assert_eq!(is_usable(if is_root { &foreign } else { "/etc/passwd" }), [true, true]);
+    }
 
     #[test]
     fn executables_are_resolved_using_the_run_path() {

@@ -8,7 +8,8 @@ use quorate_core::cluster::{DiskFault, View};
 use quorate_core::definition::TaskSpec;
 use quorate_core::health::{
     BlockedTasks, CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, Drawbacks,
-    EligibilityReport, FailedRuns, HealthRecord, HealthVerdict, MemberReport, PolledMember, TargetChecks, TaskScope,
+    EligibilityReport, FailedRuns, HealthRecord, HealthVerdict, KeyUser, MemberReport, PolledMember, TargetChecks,
+    TaskScope,
 };
 use quorate_core::records::HEALTH;
 use quorate_proto::Epoch;
@@ -131,7 +132,7 @@ impl World {
         let process = self.process(life).unwrap();
         let Probes { checks, record, .. } = &mut process.probes;
         let mut keys = record.key_checks(process.cluster.view());
-        as_executor.extend(keys.missing_key(&argv, |_| opened).map(|_| PUSH.into()));
+        as_executor.extend(keys.missing_key(&argv, KeyUser::Agent, |_| opened).map(|_| PUSH.into()));
         let is_inconclusive = keys.is_inconclusive();
         checks.observe_keys(keys);
         let blocked = BlockedTasks { as_executor, ..BlockedTasks::default() };
