@@ -6,6 +6,9 @@ use serde::Serialize;
 use super::{Format, Kind};
 use crate::error_summary;
 
+/// The maximum length of a Slack message in bytes. Discord accepts this format, but rejects more characters than that.
+const SLACK_MAX: usize = 2000;
+
 /// A message about an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notification {
@@ -91,11 +94,7 @@ impl Notification {
                     error_summary,
                 })
             }
-            // Slack collapses long messages, so the cause goes first.
-            Format::Slack if let Some(cause) = error_summary.as_ref().filter(|_| detail.contains('\n')) => {
-                serde_json::to_vec(&slack(cluster, text, &format!("{cause}\n\n{detail}")))
-            }
-            Format::Slack => serde_json::to_vec(&slack(cluster, text, detail)),
+            Format::Slack => serde_json::to_vec(&slack(cluster, text, error_summary.as_deref(), detail)),
         };
         body.unwrap_or_default()
     }
@@ -103,16 +102,41 @@ impl Notification {
 
 /// Builds a Slack message. Slack markup cannot be escaped, so backticks in the detail become apostrophes to keep the
 /// code block intact, and markup is disabled if the other fields look like markup.
-fn slack(cluster: &str, text: &str, detail: &str) -> serde_json::Value {
+fn slack(cluster: &str, text: &str, cause: Option<&str>, detail: &str) -> serde_json::Value {
     let is_markup = |word: &str| word.contains(['*', '~', '`']) || word.starts_with('_');
     let is_plain = cluster.split_whitespace().chain(text.split_whitespace()).any(is_markup);
-    let (cluster, text) = (escape(&plain_text::escape_line(cluster)), escape(&plain_text::escape_line(text)));
-    let detail = escape(&plain_text::escape_multiline(&detail.replace("\r\n", "\n"))).replace('`', "'");
-    match (is_plain, detail.is_empty()) {
-        (true, _) => serde_json::json!({"text": format!("{cluster}: {text}\n{detail}").trim_end(), "mrkdwn": false}),
-        (false, true) => serde_json::json!({"text": format!("*{cluster}*: {text}")}),
-        (false, false) => serde_json::json!({"text": format!("*{cluster}*: {text}\n```{detail}```")}),
+    let (bold, fence) = if is_plain { ("", "") } else { ("*", "```") };
+    let escape_detail =
+        |text: &str| escape(&plain_text::escape_multiline(&text.replace("\r\n", "\n"))).replace('`', "'");
+    let mut detail = escape_detail(detail);
+    let room = SLACK_MAX - "\n``````".len();
+    let heading = escape(&plain_text::escape_line(&format!("{bold}{cluster}{bold}: {text}")));
+    let mut message = cut(heading, room - detail.len().min(room * 3 / 4));
+    let room = room - message.len();
+    // Slack collapses long messages, and their end may be cut, so the cause goes first.
+    if let Some(cause) = cause
+        && (detail.contains('\n') || detail.len() > room)
+    {
+        detail = format!("{}\n\n{detail}", escape_detail(cause));
     }
+    if !detail.is_empty() {
+        message.extend(["\n", fence, &cut(detail, room), fence]);
+    }
+    if is_plain {
+        serde_json::json!({"text": message.trim_end(), "mrkdwn": false})
+    } else {
+        serde_json::json!({"text": message})
+    }
+}
+
+/// Shortens escaped text to `max` bytes, without splitting an entity such as `&amp;`.
+fn cut(text: String, max: usize) -> String {
+    if text.len() <= max {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(max.saturating_sub('…'.len_utf8()))];
+    let open_entity = start.rsplit_once('&').filter(|(_, entity)| !entity.contains(';'));
+    format!("{}…", open_entity.map_or(start, |(before, _)| before))
 }
 
 /// Escapes the three characters that have a meaning in Slack.
@@ -147,6 +171,27 @@ mod tests {
         assert!(String::from_utf8(body).unwrap().contains(r"```403 Forbidden\n\nconnecting"));
     }
 
+    fn slack_text(notification: &Notification) -> String {
+        let body: Value = serde_json::from_slice(&notification.body(Format::Slack)).unwrap();
+        body["text"].as_str().unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_long_slack_message_keeps_its_cause_and_closes_its_code_block() {
+        for filler in ["connecting\n", "connecting ", "<", "é", "😀", "\u{1b}"] {
+            for text in ["task web failed", "task _web_ failed", &"task & ".repeat(400)] {
+                let detail = format!("{} 403 Forbidden", filler.repeat(2000));
+                let message = slack_text(&Notification { text: text.to_owned(), detail, ..sample() });
+                assert!(message.encode_utf16().count() <= 2000 && message.contains("403 Forbidden"), "{message}");
+                assert!(message.trim_end_matches('`').ends_with('…'), "{message}");
+                assert_eq!(message.matches("```").count(), if text.contains('_') { 0 } else { 2 }, "{message}");
+                assert_eq!(message.matches('&').count(), message.matches(';').count(), "a cut entity: {message}");
+            }
+        }
+        let message = slack_text(&Notification { text: "x".repeat(3000), detail: String::new(), ..sample() });
+        assert!((1990..=2000).contains(&message.len()), "{message}");
+    }
+
     #[test]
     fn notifications_are_formatted_as_json_or_slack_messages() {
         let read = |format| serde_json::from_slice::<Value>(&sample().body(format)).unwrap();
@@ -163,7 +208,10 @@ mod tests {
     #[test]
     fn user_text_is_not_interpreted_as_slack_markup() {
         let text = "*edge*: task a_b failed\n```''' *ok* &lt;!channel&gt; \\u{1b}[2J'```";
-        assert_eq!(slack("edge", "task a_b failed", "``` *ok* <!channel> \u{1b}[2J`"), json!({"text": text}));
-        assert_eq!(slack("edge", "task _a_ failed", ""), json!({"text": "edge: task _a_ failed", "mrkdwn": false}));
+        assert_eq!(slack("edge", "task a_b failed", None, "``` *ok* <!channel> \u{1b}[2J`"), json!({"text": text}));
+        assert_eq!(
+            slack("edge", "task _a_ failed", None, ""),
+            json!({"text": "edge: task _a_ failed", "mrkdwn": false})
+        );
     }
 }
