@@ -7,6 +7,7 @@ pub mod http_client;
 pub mod journal;
 pub mod listener;
 pub mod plain_text;
+pub mod process;
 pub mod runtime;
 pub mod script;
 pub mod secret;

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use quorate_base::process::output_at_exit;
 use tokio::process::Command;
 
 use super::Settings;
@@ -246,8 +247,8 @@ async fn run_version(path: &Path, arguments: &[&str]) -> Result<Output, BinaryEr
     for name in WITHHELD_VARIABLES.iter().chain(&["TF_CLI_ARGS", "TF_CLI_ARGS_version"]) {
         command.env_remove(name);
     }
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(VERSION_TIMEOUT, command.output()).await {
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    match tokio::time::timeout(VERSION_TIMEOUT, async { output_at_exit(command.spawn()?).await }).await {
         Err(_) => Err(BinaryError::TimedOut(path.to_owned())),
         Ok(Err(error)) if error.raw_os_error() == Some(ENOEXEC) => Err(BinaryError::WrongArchitecture(path.to_owned())),
         Ok(Err(source)) => Err(BinaryError::Start { path: path.to_owned(), source }),

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::Stdio;
 
-use quorate_base::{runtime, script};
+use quorate_base::{process, runtime, script};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -12,7 +12,7 @@ use super::{Format, Notification, Subject};
 /// Maximum bytes of trailing output included in an error.
 const OUTPUT_MAX: usize = 512;
 
-/// Runs the command to completion. It is killed if the future is dropped.
+/// Runs the command until it exits, and leaves its children running. It is killed if the future is dropped.
 pub(super) async fn run(
     argv: &[String],
     environment: &[(OsString, OsString)],
@@ -57,9 +57,12 @@ async fn execute(
             // A program need not read its input.
             drop(stdin.write_all(&body).await);
         }
+        std::future::pending().await
     };
-    let (output, ()) = tokio::join!(child.wait_with_output(), write);
-    let output = output.map_err(|error| format!("{program}: {error}"))?;
+    let output = tokio::select! {
+        output = process::output_at_exit(child) => output.map_err(|error| format!("{program}: {error}"))?,
+        never = write => never,
+    };
     if output.status.success() {
         return Ok(());
     }
@@ -70,8 +73,14 @@ async fn execute(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{sleep, timeout};
+
     use super::super::body::sample;
     use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(20);
 
     fn shell(script: &str) -> Vec<String> {
         ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
@@ -93,6 +102,29 @@ mod tests {
         let refused = run(&shell("cat >/dev/null; echo no pager >&2; exit 3"), &[], &sample()).await.unwrap_err();
         assert!(refused.contains("exit status: 3: no pager"), "{refused}");
         assert!(run(&["/nowhere".to_owned()], &[], &sample()).await.unwrap_err().starts_with("/nowhere: "));
+    }
+
+    #[tokio::test]
+    async fn the_exit_of_a_command_ends_the_delivery_and_its_child_keeps_running() {
+        // The child holds both pipes, and reads none of a notification that is larger than a pipe's buffer.
+        let notification = Notification { detail: "x".repeat(200_000), ..sample() };
+        for exit_code in [0, 3] {
+            let dir = tempfile::tempdir().unwrap();
+            let child = "while [ -d $PWD -a ! -e go ]; do sleep 0.05; done; seq 50000 >&2 && touch done";
+            let script = format!(
+                "cd {}; exec 3<&0; ({child}) & seq 50000 >&2; echo no pager >&2; exit {exit_code}",
+                dir.path().display()
+            );
+            let result = timeout(LIMIT, run(&shell(&script), &[], &notification)).await.expect("the delivery ends");
+            assert_eq!(result.err().map(|error| error.ends_with("50000\nno pager")), (exit_code != 0).then_some(true));
+            std::fs::write(dir.path().join("go"), "").unwrap();
+            let child_finishes = async {
+                while !dir.path().join("done").exists() {
+                    sleep(Duration::from_millis(20)).await;
+                }
+            };
+            timeout(LIMIT, child_finishes).await.expect("the child can still write to standard error");
+        }
     }
 
     #[tokio::test]

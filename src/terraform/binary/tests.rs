@@ -66,6 +66,14 @@ async fn no_version_is_too_new() {
 }
 
 #[tokio::test]
+async fn a_wrapper_may_leave_a_child_running() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = format!("{ANSWER}\nwhile [ -e \"$0\" ]; do sleep 0.1; done &\n");
+    program(directory.path(), "terraform", &script, 0o755);
+    assert_eq!(find(&at(directory.path()), "").await.unwrap().version.to_string(), "1.9.2");
+}
+
+#[tokio::test]
 async fn the_binary_is_downloaded_only_when_missing() {
     let root = tempfile::tempdir().unwrap();
     let error = find_or_install(&at(root.path()), "", "http://127.0.0.1:9").await.unwrap_err();

@@ -4,6 +4,7 @@ use std::io;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use quorate_base::process::output_at_exit;
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 use tokio::sync::oneshot;
@@ -32,7 +33,7 @@ pub(super) async fn run_process(mut command: Command, timeout: Duration) -> io::
     };
     let child = work(start).await??;
     let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-    let output = tokio::time::timeout(timeout, child.wait_with_output()).await;
+    let output = tokio::time::timeout(timeout, output_at_exit(child)).await;
     let output = output.map_err(|_| io::Error::other(format!("timed out after {} seconds", timeout.as_secs())))?;
     group.0 = None;
     output
@@ -47,5 +48,19 @@ impl Drop for ProcessGroup {
             // The group may have exited already.
             rustix::process::kill_process_group(leader, Signal::KILL).ok();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_process_is_complete_although_its_child_holds_the_pipes() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "while [ -d \"$0\" ]; do sleep 0.1; done & echo out; echo error >&2"]).arg(dir.path());
+        let output = run_process(command, Duration::from_secs(20)).await.unwrap();
+        assert_eq!((&output.stdout[..], &output.stderr[..]), (&b"out\n"[..], &b"error\n"[..]));
     }
 }
