@@ -13,7 +13,7 @@
 mod tests;
 
 use quorate_core::task::report::{Activity, TaskReport};
-use quorate_core::task::{Obstacle, ObstacleKind, Trigger};
+use quorate_core::task::{ClearsWhen, Obstacle, ObstacleKind, Trigger};
 use quorate_report::error_summary;
 
 use crate::bodies::SummaryStatus::{Blocked, Disabled, Failing, InSync, NeedsApproval, Running, Waiting};
@@ -80,7 +80,10 @@ fn urgent_obstacle(task: &TaskReport) -> Option<&Obstacle> {
         return task.obstacles.iter().find(|obstacle| obstacle.kind == ObstacleKind::Approval);
     };
     // The core already chose among the obstacles that a command clears, but a routine wait can mask any other.
-    let others = task.obstacles.iter().filter(|it| it.command().is_none() || it.kind == ObstacleKind::Approval);
+    let others = task.obstacles.iter().filter(|obstacle| {
+        matches!(obstacle.clears_when, ClearsWhen::At(_) | ClearsWhen::Automatic)
+            || obstacle.kind == ObstacleKind::Approval
+    });
     let urgent = std::iter::once(&behind.reason).chain(others).filter(|it| classify(it, task).needs_attention());
     urgent.min_by_key(|obstacle| classify(obstacle, task) == Failing)
 }

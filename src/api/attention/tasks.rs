@@ -17,7 +17,7 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     let needs_operator = |obstacle: &&ObstacleBody| {
         let has_advice = obstacle.name == ObstacleKind::Guard || task.advice_for(obstacle).command.is_some();
         task.enabled
-            && obstacle.command.is_some()
+            && (obstacle.command.is_some() || task.is_accepted_shortage(obstacle))
             && has_advice
             && !obstacle.chosen
             && obstacle.name != ObstacleKind::Held
@@ -91,7 +91,7 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 }
 
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
-    let is_decision = obstacle.chosen || obstacle.name.has(Tag::Decision);
+    let is_decision = obstacle.chosen || obstacle.name.has(Tag::Decision) || task.is_accepted_shortage(obstacle);
     let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
     let advice = task.advice_for(obstacle);
     ProblemBody {

@@ -19,6 +19,14 @@ fn an_intentional_wait_does_not_hide_an_obstacle_that_needs_attention() {
 }
 
 #[test]
+fn the_guard_of_a_task_that_is_in_sync_is_a_warning() {
+    let mut task = task("a", &[json!({"name": "guard", "text": "too few", "ends": "by-itself", "chosen": false})]);
+    task["sync"] = json!({"state": "in-sync", "needs_person": false, "overdue": false});
+    let [problem] = &list(&json!({}), &[task])[..] else { panic!("not one problem") };
+    assert!(problem.severity == Severity::Warning && problem.command.is_none(), "{problem:?}");
+}
+
+#[test]
 fn identical_problems_are_grouped_and_approvals_are_listed_last() {
     let tasks = [("plan", "approval"), ("a", "guard"), ("b", "parked"), ("c", "guard")];
     let found = list(&json!({}), &tasks.map(|(name, reason)| task(name, &[by_person(reason, name)])));

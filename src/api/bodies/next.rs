@@ -6,7 +6,7 @@ use quorate_core::task::{ObstacleKind, Tag};
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
-use super::{ClusterTaskBody, ObstacleBody};
+use super::{ClusterTaskBody, ObstacleBody, SyncState};
 
 api_enum!(NextAction: Idle = "idle", Run = "run", Finish = "finish", Retry = "retry", PushState = "push-state", Wait = "wait");
 api_enum!(Actor: Agent = "agent", Operator = "operator");
@@ -97,6 +97,12 @@ impl ObstacleBody {
 }
 
 impl ClusterTaskBody {
+    /// Whether an obstacle is a guard that trips for instances that the task has already applied. It has no command.
+    pub fn is_accepted_shortage(&self, obstacle: &ObstacleBody) -> bool {
+        let is_in_sync = self.sync.as_ref().is_some_and(|sync| sync.state == SyncState::InSync);
+        is_in_sync && obstacle.name == ObstacleKind::Guard && obstacle.command.is_none()
+    }
+
     /// Returns [the advice](ObstacleBody::advice) for one of this task's obstacles.
     pub fn advice_for(&self, obstacle: &ObstacleBody) -> NextBody {
         obstacle.advice(self.next.as_ref())

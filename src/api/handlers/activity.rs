@@ -149,7 +149,7 @@ pub(super) fn next_body(next: &Next) -> NextBody {
 pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
     let clears_when = match obstacle.clears_when {
         ClearsWhen::At(_) => "at",
-        ClearsWhen::Automatic => "by-itself",
+        ClearsWhen::Automatic | ClearsWhen::TaskChanges => "by-itself",
         ClearsWhen::OperatorAction { .. } => "by-person",
     };
     ObstacleBody {

@@ -227,7 +227,7 @@ async fn deployment_response(
 /// Returns a warning if the task's guard has tripped. The plan has only the listed instances, so it shows the others as removed.
 fn guard_warning(context: &LeaderContext<'_>, spec: &TaskSpec) -> Option<String> {
     let obstacles = &context.tasks.tasks.get(&spec.name)?.obstacles;
-    let has_tripped = obstacles.iter().any(|it| it.kind == ObstacleKind::Guard && it.command().is_some());
+    let has_tripped = obstacles.iter().any(|it| it.kind == ObstacleKind::Guard && it.is_long_lived());
     let text = "its guard has tripped, and this change does not override it. While the guard trips, the missing instances \
                 stay on the device, even if the plan removes them";
     has_tripped.then(|| text.to_owned())

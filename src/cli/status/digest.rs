@@ -38,7 +38,9 @@ impl<'a> Digest<'a> {
     pub(in crate::cli) fn new(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
         Self::with_obstacles(task, now, |obstacle| {
             task.enabled
-                && (obstacle.command.is_some() || obstacle.name == ObstacleKind::SourceFailing)
+                && (obstacle.command.is_some()
+                    || obstacle.name == ObstacleKind::SourceFailing
+                    || task.is_accepted_shortage(obstacle))
                 && !obstacle.chosen
                 || task.summary.reason == clean(&obstacle.text)
                 || sync::out_of_sync(task)
@@ -120,7 +122,7 @@ impl<'a> Digest<'a> {
     pub(super) fn needs_attention(&self) -> bool {
         self.status.needs_attention()
             || self.task.sync.as_ref().is_some_and(|sync| sync.needs_person || sync.overdue)
-            || self.obstacles.iter().any(|it| it.command.is_some() && !it.chosen)
+            || self.obstacles.iter().any(|it| it.command.is_some() && !it.chosen || self.task.is_accepted_shortage(it))
     }
 
     /// Whether the agent withheld the error from this token.

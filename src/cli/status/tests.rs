@@ -312,6 +312,16 @@ fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
 }
 
 #[test]
+fn the_guard_of_a_task_that_is_in_sync_is_shown_without_a_command() {
+    let mut task = sample_tasks().tasks.remove(0);
+    let guard = json!({"name": "guard", "text": "lower min_instances", "ends": "by-itself", "chosen": false});
+    task.obstacles = vec![serde_json::from_value(guard).unwrap()];
+    task.sync = serde_json::from_value(json!({"state": "in-sync", "needs_person": false, "overdue": false})).unwrap();
+    let text = piped(vec![task]);
+    assert!(text.contains("lower min_instances") && !text.contains("quorate task"), "{text}");
+}
+
+#[test]
 fn a_row_starts_with_the_status_of_its_task() {
     let text = piped(vec![behind("lb", &guard("too few", "quorate task run lb"))]);
     assert!(text.contains("\nlb    blocked  3m  "), "{text}");

@@ -7,7 +7,7 @@ use super::obstacle::WaitKind;
 use super::sources::Sources;
 use super::sync::Timestamp;
 use super::task_state::{Moment, TaskState};
-use super::{DesiredState, SyncDifference, Trigger};
+use super::{DesiredState, SyncDifference, Trigger, guards};
 use crate::definition::spec::Condition;
 use crate::definition::{Query, TaskSpec};
 use crate::rollout::KeptInstances;
@@ -50,7 +50,11 @@ impl SyncCheck<'_> {
                 basis.outdated_since = None;
             }
         }
+        let was_in_sync = task_state.history.saved().sync.differs_since.is_none();
         record_difference(task_state, &triggers, at.wall);
+        if was_in_sync != task_state.history.saved().sync.differs_since.is_none() {
+            guards::update_advice(task_state, self.sources);
+        }
     }
 
     /// Compares the inputs of a run inherited from the previous leader with the current inputs, once those are known.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::keep::Keeping;
 use super::sources::Sources;
 use super::task_state::{Moment, TaskState};
-use super::{AcceptedLoss, Obstacle, ObstacleKind, default_guard};
+use super::{AcceptedLoss, ClearsWhen, Obstacle, ObstacleKind, default_guard};
 use crate::definition::spec::Guards;
 use crate::definition::{TaskSpec, hashed_name};
 
@@ -23,6 +23,15 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
             violation(task_state, sources)
         }
         AcceptedLoss::Instances(_) | AcceptedLoss::Everything => None,
+    }
+}
+
+/// Updates the advice of a task's guard after the task got into or out of sync. What the guard blocks stays the same.
+pub(super) fn update_advice(task_state: &mut TaskState, sources: &Sources) {
+    if let Some(index) = task_state.obstacles.iter().position(|obstacle| obstacle.kind == ObstacleKind::Guard)
+        && let Some(guard) = obstacle(task_state, sources)
+    {
+        task_state.obstacles[index] = guard;
     }
 }
 
@@ -60,6 +69,11 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let text = if is_default && expected.is_empty() {
         default_guard::describe(task_state, sources)
     } else if let Some(text) = shortage(&expected) {
+        // An override would change nothing. A loss that waits for a schedule leaves the task in sync too, but needs one.
+        if task_state.history.saved().sync.differs_since.is_none() && success.instances.as_ref() == Some(&expected) {
+            let text = format!("the task is below min_instances: {text}. If that is intended, lower min_instances");
+            return Some(Obstacle { clears_when: ClearsWhen::TaskChanges, ..ObstacleKind::Guard.self_clearing(text) });
+        }
         text
     } else if let Some(text) = shortage(&sources.instances(spec)) {
         // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.

@@ -38,7 +38,7 @@ pub(super) struct KeptInputs {
 
 /// Returns what a task's guard does now, or `None` if the task keeps no instances or its guard does not need an operator.
 pub(super) fn decide(task_state: &TaskState, sources: &Sources, holds: &Holds) -> Option<Keeping> {
-    let is_tripped = || guards::obstacle(task_state, sources).is_some_and(|it| it.command().is_some());
+    let is_tripped = || guards::obstacle(task_state, sources).is_some_and(|guard| guard.is_long_lived());
     (task_state.definition.spec.run.keeps_instances && is_tripped())
         .then(|| kept_inputs(task_state, sources, holds).map_or_else(Keeping::Blocked, Keeping::Active))
 }

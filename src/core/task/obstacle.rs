@@ -252,6 +252,8 @@ pub enum ClearsWhen {
     At(DateTime<Local>),
     /// Clears automatically.
     Automatic,
+    /// Clears when the task's inputs or definition change. That may take long, and no command helps.
+    TaskChanges,
     /// Requires operator action.
     OperatorAction {
         /// The complete command line to run.
@@ -277,7 +279,9 @@ impl Obstacle {
 
     /// Whether the obstacle may last for hours. A request for a run that it blocks is rejected instead of queued.
     pub fn is_long_lived(&self) -> bool {
-        self.command().is_some() || self.is_intentional() || self.kind == ObstacleKind::ClusterVersion
+        matches!(self.clears_when, ClearsWhen::OperatorAction { .. } | ClearsWhen::TaskChanges)
+            || self.is_intentional()
+            || self.kind == ObstacleKind::ClusterVersion
     }
 }
 

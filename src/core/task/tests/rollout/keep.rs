@@ -44,6 +44,42 @@ fn a_blocking_guard_counts_the_new_instances_and_stores_no_progress() {
 }
 
 #[test]
+fn a_task_that_is_in_sync_below_min_instances_is_offered_no_override() {
+    const ADVICE: &str = "the task is below min_instances: only 1 instance is available and min_instances is 3. If that \
+                          is intended, lower min_instances";
+    for keeps_instances in [true, false] {
+        let mut task = with_drift(balancer());
+        task.guards.min_instances = Some(3);
+        task.run.keeps_instances = keeps_instances;
+        let mut world = applied(vec![task]);
+        let offers_override = |world: &World| world.obstacle("lb", ObstacleKind::Guard).command().is_some();
+        world.register("a:1");
+        assert!(offers_override(&world));
+        world.request("lb").unwrap();
+        assert_eq!((world.apply_all(), world.reason("lb")), (vec!["lb a:1".to_owned()], None));
+        assert_eq!((world.guard().as_str(), offers_override(&world)), (ADVICE, false));
+
+        // The guard still decides what runs.
+        assert_eq!(
+            world.tasks.view().blocking_guard("lb").map(|it| it.text),
+            (!keeps_instances).then(|| ADVICE.into())
+        );
+        world.pass(60.0);
+        assert_eq!(world.apply_all().len(), usize::from(keeps_instances), "the repeat");
+        assert_eq!(world.report("lb").next.and_then(|next| next.command), None);
+
+        // The same instances with other data, another loss, and their return.
+        for listed in ["a:9", ""] {
+            world.register(listed);
+            assert!(offers_override(&world), "{listed}");
+            world.register("a:1");
+            world.apply_all();
+            assert_eq!((world.reason("lb"), offers_override(&world)), (None, false), "{listed}");
+        }
+    }
+}
+
+#[test]
 fn additions_and_the_release_wait_for_the_buffer_period() {
     let buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) });
     let mut world = applied(vec![TaskSpec { buffer, ..balancer() }]);
