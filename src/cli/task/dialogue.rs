@@ -214,7 +214,8 @@ impl ChangeWorkflow<'_> {
         result
     }
 
-    fn print_warnings(&self, report: &Report) {
+    /// Prints the warnings of a report that this command has not printed yet.
+    pub(super) fn print_warnings(&self, report: &Report) {
         warnings::print_after_plan(self.task, self.upload_warning, &report.json);
     }
 

@@ -42,10 +42,11 @@ fn the_documented_pipeline_deploys_new_dependent_tasks_from_any_checkout() {
     assert_eq!(checkout.lines("device"), ["rule-one", "dmz"]);
     let said = checkout
         .shell(0, &format!("umask 002; git clone -q . ../other; cd ../other; chmod -R g-w modules/dns; {merge}"));
-    assert_eq!(said.out.matches("is unchanged").count(), 2, "{said:?}");
+    assert!(said.out.contains("2 tasks are unchanged") && !said.out.contains("'dns'"), "{said:?}");
 
     checkout.write("modules/common/main.tf", &resource("rule-two"));
     let said = checkout.shell(0, &format!("{commit} 'open a port'; {merge}"));
+    assert!(said.out.contains("'firewall' has revision 2") && !said.out.contains("is unchanged:"), "{said:?}");
     let head = checkout.shell(0, "git rev-parse HEAD").out;
     let history = checkout.shell(0, "quorate task history firewall").out;
     let line = "+ triggers_replace = \"rule-two\"";

@@ -131,12 +131,14 @@ impl DirectoryDeployment<'_> {
     fn plan_all(&self) -> Result<Vec<Report>, Failure> {
         let mut changed_tasks = BTreeSet::new();
         let mut reports = Vec::new();
+        let mut unchanged_count = 0;
+        self.flags.print("==> Checking the tasks...\n")?;
         for task in &self.tasks {
             let workflow = self.workflow(task);
-            self.flags.print(&format!("==> Checking '{}'...\n", task.spec.name))?;
             let has_pending_dependency = task.spec.depends_on().any(|dependency| changed_tasks.contains(dependency));
             let report = workflow.plan(&self.request(task, has_pending_dependency));
             if is_pending(&report) {
+                self.flags.print(&format!("==> '{}' has changes\n", task.spec.name))?;
                 task.list_files(self.flags)?;
             }
             if is_pending(&report) || report.is_error() {
@@ -146,10 +148,18 @@ impl DirectoryDeployment<'_> {
             if !self.flags.approval.is_automatic() {
                 workflow.show_plan(&report)?;
             }
-            if report.outcome != ChangeOutcome::Planned {
+            if report.outcome == ChangeOutcome::Unchanged && !report.is_error() {
+                workflow.print_warnings(&report);
+                unchanged_count += 1;
+            } else if report.outcome != ChangeOutcome::Planned {
                 workflow.print_outcome(&report).unwrap_or_else(|failure| failure.print_stderr());
             }
             reports.push(report);
+        }
+        match unchanged_count {
+            0 => {}
+            1 => self.flags.print("==> 1 task is unchanged\n")?,
+            count => self.flags.print(&format!("==> {count} tasks are unchanged\n"))?,
         }
         Ok(reports)
     }
