@@ -149,6 +149,25 @@ fn opening_a_locked_store_fails_with_the_holder_pid() {
 }
 
 #[test]
+fn a_lock_that_outlives_its_agent_is_awaited() {
+    let directory = closed(&everything());
+    let path = directory.path().join("quorate.lock");
+    // The child has the lock only through an inherited descriptor, as between `fork` and `exec`.
+    let leave_child_with_lock = || {
+        let file = fs::File::open(&path).unwrap();
+        file.lock().unwrap();
+        let mut agent = std::process::Command::new("sh");
+        let mut agent =
+            agent.args(["-c", "echo $$ > $0; exec 3<&0; sleep 1 &"]).arg(&path).stdin(file).spawn().unwrap();
+        assert!(agent.wait().unwrap().success());
+    };
+    leave_child_with_lock();
+    assert_eq!(Store::owner(directory.path()).unwrap(), Some(id("a")));
+    leave_child_with_lock();
+    open(directory.path()).unwrap();
+}
+
+#[test]
 fn an_agent_id_mismatch_is_rejected_and_reports_both_ids() {
     let directory = closed(&everything());
     let before = fs::read(directory.path().join(FILE)).unwrap();
