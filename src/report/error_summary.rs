@@ -296,9 +296,12 @@ fn is_meaningful(line: &str) -> bool {
 
 fn is_error_message(line: &str) -> bool {
     let line = ZERO_COUNTS.iter().fold(format!(" {}", line.to_lowercase()), |line, zero| line.replace(zero, ""));
-    // The heading of a failed Terraform step has only the exit status.
-    if line.starts_with(" error tf-") || line.contains("warning:") {
+    if line.contains("warning:") {
         return false;
+    }
+    // The heading of a failed Terraform step may have only the exit status.
+    if let Some(heading) = line.strip_prefix(" error tf-") {
+        return heading.split_once("': ").is_some_and(|(_, message)| is_error_message(message));
     }
     let line = without_exit_heading(&line).unwrap_or(line);
     let prose = line.split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");

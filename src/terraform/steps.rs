@@ -188,7 +188,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
         StepKind::WorkspaceNew => &["workspace", "new", "-no-color", task],
         StepKind::WorkspaceSelect => &["workspace", "select", "-no-color", task],
         StepKind::Output => &["output", "-no-color", "-json"],
-        StepKind::StatePull => &["state", "pull"],
+        StepKind::StatePull => &["state", "pull", "-no-color"],
         StepKind::StatePush => &["state", "push", "-no-color", PREVIOUS_STATE_FILE],
         StepKind::Validate => &["validate", "-no-color", "-json"],
         StepKind::Plan | StepKind::SavePlan => &[
@@ -243,6 +243,14 @@ mod tests {
         check(&new, StepKind::Validate, "validate -no-color -json");
         check(&new, StepKind::Plan, &format!("plan {PLAN}"));
         check(&new, StepKind::Apply, &format!("apply {APPLY} -json"));
+    }
+
+    #[test]
+    fn no_step_prints_color_codes() {
+        let binary = Binary { path: "/bin/terraform".into(), kind: Kind::Terraform, version: Version::new(1, 11, 4) };
+        for kind in StepKind::ALL {
+            assert!(step(&binary, "edge", kind).argv.contains(&"-no-color".into()), "{kind:?}");
+        }
     }
 
     #[test]

@@ -132,6 +132,37 @@ fn set_rules(consul: &Consul, rules: &str) {
 }
 
 #[test]
+fn one_task_moves_into_a_running_cluster_once_the_token_may_lock_its_state() {
+    let (consul, token) = consul_with_acls();
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.more = format!("token = {token}");
+    sandbox.driver.clear();
+    write_module(&sandbox, "first");
+    set_rules(&consul, &format!("{WATCH} {STATE}"));
+    run_cts(&sandbox);
+    let _agent = sandbox.serve(&cluster(""));
+    fs::write(sandbox.path().join("edge.hcl"), watching("edge", "api")).unwrap();
+    let page = include_str!("../../docs/moving-from-cts.md");
+    let commands: Vec<_> = page.lines().filter_map(|line| line.trim().strip_prefix("quorate task deploy ")).collect();
+    let [plan, apply] = commands[..] else { panic!("{commands:?}") };
+    let deploy = |flags: &str| cli(&sandbox, &format!("task deploy {flags}"));
+
+    set_rules(&consul, &format!("{WATCH} key_prefix \"\" {{ policy = \"read\" }}"));
+    assert!(stdout(&deploy(plan)).contains("No changes"), "a speculative plan takes no lock");
+    let error = stderr(&deploy(&format!("{apply} -auto-approve")));
+    let cause = quorate_report::error_summary::summarize(&error[error.find("error tf-").unwrap()..]);
+    assert!(["403", "key:write", "session:write"].iter().all(|it| cause.contains(it)), "{error}");
+    assert!(!error.contains("[0m") && !error.contains("\"-state\" flag"), "{error}");
+
+    set_rules(&consul, &format!("{WATCH} {STATE}"));
+    let output = deploy(&format!("{apply} -auto-approve"));
+    assert!(output.status.success() && stdout(&output).contains("No changes"), "{output:?}");
+    consul.deregister("api-1");
+    until("the cluster removes what CTS created", || device(&sandbox).is_empty());
+}
+
+#[test]
 fn a_plan_does_not_hide_a_denied_backend_from_the_first_apply() {
     const OWN_PATH: &str = r#"key_prefix "network/" { policy = "write" }"#;
     let (consul, token) = consul_with_acls();

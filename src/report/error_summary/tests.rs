@@ -12,6 +12,12 @@ fn failed_apply(stderr: &str) -> String {
 }
 
 #[test]
+fn an_error_in_the_heading_of_a_step_is_the_cause() {
+    let heading = "error tf-state-pull for 'lb': Error loading the state: connection refused";
+    assert_eq!(summarize(&format!("{heading}\n\nPlease ensure that your state exists.\n\nThe run reads it.")), heading);
+}
+
+#[test]
 fn terraform_errors_show_their_cause() {
     for (stderr, expected) in [
         (CURL, FORBIDDEN),

@@ -327,16 +327,12 @@ impl<'a> StateSearch<'a> {
             Ok(_) => read_error(run, source, location, step, message),
         };
         // `init` reads one key, which Consul denies. Selecting a workspace lists keys, which Consul silently filters.
-        let denial = init
-            .as_ref()
-            .err()
-            .filter(|it| source.backend.kind == "consul" && it.contains("403") && it.contains("ermission denied"))
-            .map(|_| {
-                format!(
-                    "the Consul token is missing {}. {IMPORT_PERMISSIONS}",
-                    read_permission(consul_path(&source.backend))
-                )
-            });
+        let denial = init.as_ref().err().and_then(|message| consul_denial(&source.backend, message)).map(|_| {
+            format!(
+                "the Consul token is missing {}. {IMPORT_PERMISSIONS}",
+                read_permission(consul_path(&source.backend))
+            )
+        });
         if let Some(text) = &denial
             && matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath)
         {
@@ -468,6 +464,12 @@ fn difference(previous_backend: &Backend, current_backend: &Backend) -> BackendD
     }
 }
 
+/// Returns the paragraph of a step's error in which the Consul backend reports a missing permission, as one line.
+fn consul_denial(backend: &Backend, message: &str) -> Option<String> {
+    let mut lines = message.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+    lines.find(|line| backend.kind == "consul" && line.contains("403") && line.contains("ermission denied"))
+}
+
 /// `state pull` prints nothing if there is no state.
 fn non_empty(stdout: Vec<u8>) -> Option<Vec<u8>> {
     if stdout.trim_ascii().is_empty() { None } else { Some(stdout) }
@@ -506,7 +508,15 @@ fn read_error(
     step: StepKind,
     message: &str,
 ) -> AttemptError {
-    let error = format!("error tf-{} for '{}': {message}", step.as_str(), run.start.task);
+    let heading = format!("error tf-{} for '{}'", step.as_str(), run.start.task);
+    // One line, so that all of it is the cause. The rest of Terraform's message suggests unrelated fixes.
+    if let Some(denial) = consul_denial(&source.backend, message) {
+        let permission = read_permission(consul_path(&source.backend));
+        return AttemptError::Failed(format!(
+            "{heading}: {denial}. The Consul token needs {permission}. {IMPORT_PERMISSIONS}"
+        ));
+    }
+    let error = format!("{heading}: {message}");
     let advice = match location {
         // This is the plan's first `init`, so the error is probably in the module.
         SearchLocation::RunBackend if run.start.is_speculative() => return AttemptError::Failed(error),
