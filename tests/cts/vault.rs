@@ -217,9 +217,12 @@ fn potentially_shared_secrets_are_not_revoked_after_a_run() {
     assert_eq!(["login", "module", "command"].map(|role| vault.leases(role).len()), [0, 1, 1]);
 
     // Any other client of the cache gets the same secret.
-    sandbox.driver = format!("vault {{ address = \"http://127.0.0.1:{cache}\" }}\n");
-    let (code, log) = sandbox.start(&command(secret("cached"), "policy { revoke_secrets = true }"), &["-once"]);
-    assert_eq!((code, vault.leases("cached").len()), (0, 1), "{log}");
+    sandbox.driver =
+        documented_block("http://127.0.0.1:8100", cache).replace("/run/vault/token", sink.to_str().unwrap());
+    for _ in 0..2 {
+        let (code, log) = sandbox.start(&command(secret("cached"), "policy { revoke_secrets = true }"), &["-once"]);
+        assert_eq!((code, vault.leases("cached").len()), (0, 1), "{log}");
+    }
 
     let batch = vault.put("auth/token/create", &json!({"policies": ["agent"], "type": "batch", "ttl": "1h"}));
     sandbox.driver = vault.block(&batch["auth"]["client_token"], "");
@@ -238,7 +241,13 @@ fn potentially_shared_secrets_are_not_revoked_after_a_run() {
     assert!(lacks.contains("pki/roles/web"), "{lacks}");
 }
 
-/// Starts Vault Agent with the configuration of docs/vault.md and a cache. Returns the port of the cache.
+/// Returns the block of docs/vault.md that contains `text`, with this port for the cache.
+fn documented_block(text: &str, port: u16) -> String {
+    let mut blocks = include_str!("../../docs/vault.md").split("```").filter_map(|block| block.strip_prefix("hcl"));
+    blocks.find(|block| block.contains(text)).unwrap().replace(":8100", &format!(":{port}"))
+}
+
+/// Starts Vault Agent with the configuration of docs/vault.md and its cache. Returns the port of the cache.
 fn start_vault_agent(vault: &Vault, sandbox: &CtsSandbox) -> (Running, u16) {
     vault.put("sys/auth/approle", &json!({"type": "approle"}));
     vault.put(
@@ -249,14 +258,9 @@ fn start_vault_agent(vault: &Vault, sandbox: &CtsSandbox) -> (Running, u16) {
     let (dir, port) = (sandbox.path(), free_port());
     fs::write(dir.join("role-id"), "role").unwrap();
     fs::write(dir.join("secret-id"), login["data"]["secret_id"].as_str().unwrap()).unwrap();
-    let page = include_str!("../../docs/vault.md");
-    let shown = page.split("```").find(|block| block.contains("auto_auth {")).unwrap().trim_start_matches("hcl");
+    let shown = documented_block("auto_auth {", port) + &documented_block("cache {}", port);
     let shown = shown.replace("https://vault.example.com:8200", &format!("http://127.0.0.1:{}", vault.port));
-    let cache = format!(
-        "cache {{}}\napi_proxy {{ use_auto_auth_token = true }}\nlistener \"tcp\" {{ address = \"127.0.0.1:{port}\" tls_disable = true }}"
-    );
-    fs::write(dir.join("vault.hcl"), shown.replace("/etc/vault.d/", "./").replace("/run/vault/", "./") + &cache)
-        .unwrap();
+    fs::write(dir.join("vault.hcl"), shown.replace("/etc/vault.d/", "./").replace("/run/vault/", "./")).unwrap();
     let mut command = test_support::programs::isolated(conda("vault").join("bin/vault"));
     command.args(["agent", "-config=vault.hcl"]).current_dir(dir).env("HOME", dir);
     (Running::logging(&mut command, None, &dir.join("vault.log")), port)
