@@ -158,6 +158,35 @@ fn a_trigger_applies_a_module_that_calls_one_with_a_data_source() {
 }
 
 #[test]
+fn a_command_is_skipped_if_its_inputs_are_unchanged_and_repeats_after_a_restart() {
+    let consul = Consul::start();
+    let weigh = |weight: u32| {
+        consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}));
+    };
+    weigh(1);
+    let place = harness::CtsSandbox::new(&consul);
+    let define = |name: &str, settings: &str| {
+        let command = json!(["sh", "-c", format!("printf . >> {}", place.path().join(name).display())]);
+        let condition = "condition \"services\" { names = [\"web\"] }";
+        format!("task {{\n name = \"{name}\"\n command = {command}\n {settings}\n {condition}\n}}\n")
+    };
+    let files =
+        define("pool", "drift { every = \"1h\" action = \"correct\" }") + &define("reader", "skip_unchanged = false");
+    let calls = || ["pool", "reader"].map(|name| fs::read(place.path().join(name)).unwrap_or_default().len());
+    let first = place.ready(&files);
+    weigh(2);
+    until("the pool is skipped", || first.get("runs?task=pool")["runs"][0]["skipped"] == true);
+    until("the reader runs", || first.get("runs?task=reader")["runs"][1]["outcome"] == "success");
+    until("it has finished", || first.get("runs?task=reader")["runs"][0]["outcome"] == "success");
+    assert_eq!(calls(), [1, 2]);
+
+    first.interrupt();
+    let second = place.serve(&files);
+    until("the pool repeats", || calls() == [2, 2]);
+    until("the repeat leaves no event", || second.get("runs?task=pool")["runs"][0]["skipped"] == true);
+}
+
+#[test]
 fn a_new_revision_and_a_tripped_guard_are_reported_and_resolved_while_paused() {
     let consul = Consul::start();
     for id in ["w1", "w2"] {
