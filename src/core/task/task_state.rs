@@ -743,9 +743,11 @@ impl TaskState {
         // The sync status does not cover `module_input` data.
         let has_same_data =
             |previous: &Inputs| previous.data_hash(&inputs.spec) == inputs.inputs.data_hash(&inputs.spec);
+        // A new leader has made no attempt if a guard keeps all that changed.
+        let latest = self.history.attempts().latest.get();
         let is_repeat = self.is_repeat(run.trigger)
             && run.attempt.number == 0
-            && self.history.attempts().latest.get().is_some_and(has_same_data);
+            && latest.map_or_else(|| self.has_applied_kept_inputs(), has_same_data);
         if run.kind == RunKind::Apply && self.is_correction_due(at) {
             run.corrects_drift = true;
             self.schedule.drift_after_outage = None;

@@ -159,9 +159,13 @@ fn the_repeat_after_a_restart_respects_a_guard() {
         task.run.keeps_instances = keeps_instances;
         task.guards.min_instances = Some(1);
         let mut world = in_sync(vec![task], 0);
+        let events = world.events("lb");
         world.restart();
         world.register("");
         world.pass(0.0);
         assert_eq!(world.apply_all(), Vec::from_iter(keeps_instances.then_some("lb a:1")));
+        assert_eq!(world.events("lb"), events);
+        world.pass(1.0);
+        assert_eq!(world.starts, []);
     }
 }
