@@ -35,7 +35,7 @@ pub(super) fn interrupt_blocking_checks(
         return;
     }
     let queue_head = task_states.ready_ids().map(|id| &task_states[id]).take(QUEUE_HEAD_LEN);
-    let mut queued: Vec<_> = queue_head.filter(|waiting| !waiting.is_check_or_repeat_due()).collect();
+    let mut queued: Vec<_> = queue_head.filter(|waiting| interrupts_checks(waiting)).collect();
     // A queued run needs the capacity of only one check, preferably one that is already stopping.
     checks.stable_sort_by_key(|id| !task_states[*id].run.as_ref().is_some_and(|run| run.is_preempted));
     checks.retain(|id| {
@@ -105,11 +105,16 @@ fn has_due_apply(task_state: &TaskState) -> bool {
         && task_state.blocking_obstacles(RunKind::Apply).next().is_none()
 }
 
+/// Whether a task's due run interrupts the checks of other tasks. Otherwise, check output could stop all of them.
+fn interrupts_checks(waiting: &TaskState) -> bool {
+    !waiting.is_check_or_repeat_due() && !waiting.is_skip_due()
+}
+
 /// Whether a check holds a target that another kind of run is waiting for.
 fn blocks_target(check: &TaskState, task_states: &TaskStates, scheduler: &Scheduler, at: Moment) -> bool {
     let Some(run) = &check.run else { return false };
     let mut waiting = scheduler.targets.blocked_by(run.id, &scheduler.blocks.targets, at.mono);
-    waiting.any(|task| task_states.get(task).is_some_and(|waiting| !waiting.is_check_or_repeat_due()))
+    waiting.any(|task| task_states.get(task).is_some_and(interrupts_checks))
 }
 
 /// Whether a ready task could start on the agent that executes a check, if that agent had free capacity.

@@ -24,6 +24,7 @@ use super::{
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::TaskSpec;
+use crate::definition::run_on::RunOn;
 use crate::definition::spec::Retry;
 use crate::rollout::{RolloutBlocks, Targets, WaitingSince};
 
@@ -307,6 +308,9 @@ fn next_with_executor(
                 Err(reason) if reason.is_permanent() => return Some((ready_key.id, None)),
                 placement => placement,
             }
+        } else if run_on.spread && task_state.is_skip_due() {
+            // Only the member that ran a command last can skip it.
+            assigner.find(task_state.name(), &RunOn { spread: false, ..run_on.clone() }, at.mono)
         } else {
             assigner.find(task_state.name(), run_on, at.mono)
         };

@@ -33,6 +33,16 @@ impl TaskState {
         matches!(self.due_run(), Some((RunKind::DriftCheck, _))) || self.is_repeat_due()
     }
 
+    /// Whether the run that is due will be skipped, unless something changed that only its executor sees.
+    pub(in crate::task) fn is_skip_due(&self) -> bool {
+        self.has_only_noise()
+            && self.one_off.is_none()
+            && self.run.is_none()
+            && !self.is_requested()
+            && self.has_applied_inputs()
+            && self.definition.spec.skips_unchanged()
+    }
+
     /// Whether the task's drift check repairs a [shared address](crate::task::shared_address).
     pub(in crate::task) fn checks_shared_address(&self) -> bool {
         self.history.saved().sync.needs_address_check

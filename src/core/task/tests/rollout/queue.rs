@@ -129,3 +129,41 @@ fn the_check_of_a_shared_address_keeps_its_place_and_is_not_interrupted() {
         assert_eq!(world.order(), "fw changed noisy", "{limit:?}");
     }
 }
+
+#[test]
+fn check_output_interrupts_a_drift_check_only_if_it_causes_a_run() {
+    for limit in LIMITS {
+        let mut checked = module(watching("checked"));
+        checked.run.drift = Some(Drift { every: Duration::from_mins(1), corrects: false });
+        let mut world = busy_site(limit, vec![checked, on_services("skipped", &["skipped"]), watching("reader")]);
+        world.apply_all();
+        world.pass(60.0);
+        assert_eq!(world.starts[0].trigger, Trigger::DriftCheck, "{limit:?}");
+        world.check_prints("skipped", 1);
+        assert_eq!(world.preempted, [], "{limit:?}");
+        world.check_prints("reader", 1);
+        assert_eq!(world.preempted, [world.starts[0].run], "{limit:?}");
+    }
+}
+
+#[test]
+fn a_spread_task_is_skipped_on_the_member_that_ran_it_last() {
+    let mut task = on_services("lb", &["web"]);
+    task.run.run_on.spread = true;
+    let mut world = World::with(vec![task, command("busy")], SchedulerSettings::default());
+    let executor = Executor { labels: BTreeMap::new(), capacity: 2 };
+    let mut assigner = Assigner::new(MemberId::new("a").unwrap(), executor.clone());
+    assigner.handle_members([(MemberId::new("b").unwrap(), executor)].into());
+    world.tasks.enable_delegation(assigner);
+    world.lead(1);
+    let busy_member = world.starts[0].executor.clone();
+    world.check_prints("web", 0);
+    let last_member = world.starts[1].executor.clone();
+    assert_ne!(last_member, busy_member);
+    world.execute_all();
+    world.check_prints("web", 1);
+    assert_eq!(world.starts[0].executor, last_member);
+    assert_eq!(world.execute(), "lb skipped");
+    world.register("a:1 b:1");
+    assert_eq!(world.starts[0].executor, busy_member);
+}
