@@ -29,7 +29,7 @@ export function causesView({ causes = [], more_causes: more, skipped }) {
   const line = ({ change, name, address }) => `${{ added: "+", removed: "-" }[change] || "~"} ${name} ${address || ""}`;
   return [
     causes.length ? h("pre", { tabindex: "0" }, causes.map(line).join("\n"), more ? `\nand ${more} more` : null) : null,
-    skipped ? h("p", {}, "Skipped: there was nothing to apply.") : null,
+    skipped ? h("p", {}, "Skipped: nothing that the task receives had changed.") : null,
   ];
 }
 

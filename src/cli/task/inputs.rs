@@ -42,7 +42,7 @@ fn format_causes(run: &RunBody) -> Vec<String> {
     let changed = run.changed.iter().filter(|changes| !changes.inputs.is_empty());
     let counts = changed.map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
     let omitted_note = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
-    let skipped_note = run.skipped.then(|| "skipped: there was nothing to apply".to_owned());
+    let skipped_note = run.skipped.then(|| "skipped: nothing that the task receives had changed".to_owned());
     counts.chain(cause_lines).chain(omitted_note).chain(skipped_note).collect()
 }
 
