@@ -89,6 +89,8 @@ pub(super) fn tasks() -> [TaskSpec; 5] {
     ipam.run.lists_changes = true;
     [firewall, balancer, dns, commit, ipam].map(|mut task| {
         task.run.retry_later = RETRY_LATER;
+        // The last instance may leave while no agent leads, and no operator overrides the default guard.
+        task.guards.min_instances = Some(0);
         task
     })
 }

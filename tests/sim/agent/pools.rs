@@ -97,6 +97,8 @@ impl Device {
             if self.task == STANDALONE_TASK { command(self.task, condition) } else { module(self.task, condition) };
         task.run.rollout.after.extend(self.after.iter().map(|name| (*name).into()));
         task.run.retry_later = RETRY_LATER;
+        // The last instance may leave while no agent leads, and no operator overrides the default guard.
+        task.guards.min_instances = Some(0);
         task
     }
 
