@@ -167,15 +167,16 @@ macro_rules! random_128 {
 }
 
 random_128!(
-    /// A random 128-bit ID generated with a data directory. A new directory is a new instance (docs/protocol.md, R21).
+    /// A random 128-bit ID generated with a data directory. A new directory is a new instance
+    /// (docs/internals/protocol.md, R21).
     Instance
 );
 random_128!(
-    /// A random 128-bit ID generated at startup, unique to each process (docs/protocol.md, "Durable state").
+    /// A random 128-bit ID generated at startup, unique to each process (docs/internals/protocol.md, "Durable state").
     BootNonce
 );
 random_128!(
-    /// A cluster's permanent ID: the hash of its bootstrap proposal (docs/protocol.md, F2).
+    /// A cluster's permanent ID: the hash of its bootstrap proposal (docs/internals/protocol.md, F2).
     ClusterId
 );
 

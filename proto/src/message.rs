@@ -1,4 +1,4 @@
-//! Control messages for leadership, replication and bootstrap (docs/protocol.md).
+//! Control messages for leadership, replication and bootstrap (docs/internals/protocol.md).
 //!
 //! Every message is idempotent and may be lost, duplicated, delayed or reordered: the sender retransmits until it gets
 //! a response, and the receiver never relies on order. A message is sent as one datagram if it fits, and otherwise over
@@ -33,7 +33,7 @@ pub struct Commits {
     pub current: u64,
 }
 
-/// The start of every control message (docs/protocol.md, "Messages").
+/// The start of every control message (docs/internals/protocol.md, "Messages").
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Header {
     /// The cluster ID, or `None` until the sender's cluster is bootstrapped.
@@ -335,7 +335,8 @@ pub enum Body {
         round: Round,
         /// The lease duration D, which the voter measures from when it sends this response.
         lease_ms: u32,
-        /// Sender's monotonic clock in milliseconds, for the clock rate check (docs/protocol.md, "Special cases").
+        /// Sender's monotonic clock in milliseconds, for the clock rate check (docs/internals/protocol.md, "Special
+        /// cases").
         clock_ms: u64,
         /// Highest `seq` of this epoch up to which this member has applied every batch.
         applied: Seq,
@@ -362,8 +363,8 @@ pub enum Body {
     Release {
         /// The released epoch.
         epoch: Epoch,
-        /// The process that held the lease. A guardian may send the release for its dead agent (docs/protocol.md, "Runs
-        /// and fencing").
+        /// The process that held the lease. A guardian may send the release for its dead agent
+        /// (docs/internals/protocol.md, "Runs and fencing").
         holder: Process,
         /// The member that should claim immediately in a leadership transfer. If `None`, the normal election rule
         /// applies.
@@ -413,16 +414,17 @@ pub enum Body {
         /// The proposal that all initial voters accepted.
         proposal: Proposal,
     },
-    /// Urgent: two agents have the same ID (docs/protocol.md, "Special cases"). The receiver has lost the ID and exits.
+    /// Urgent: two agents have the same ID (docs/internals/protocol.md, "Special cases"). The receiver has lost the ID
+    /// and exits.
     Conflict {
         /// The contested ID.
         id: MemberId,
         /// The data directory of the agent that keeps the ID.
         instance: Instance,
     },
-    /// Urgent, to one process: peers know of another process with its data directory (docs/protocol.md, "Special
-    /// cases"). Either the receiver is running on an outdated copy of the directory, or two processes are running on
-    /// copies of it. The receiver's messages are ignored, and it stops.
+    /// Urgent, to one process: peers know of another process with its data directory (docs/internals/protocol.md,
+    /// "Special cases"). Either the receiver is running on an outdated copy of the directory, or two processes are
+    /// running on copies of it. The receiver's messages are ignored, and it stops.
     OldCopy {
         /// The data directory.
         instance: Instance,
@@ -440,7 +442,7 @@ pub enum Body {
         epoch: Epoch,
         /// The holder of the lease.
         holder: Process,
-        /// Whether the guardian saw the holder's process exit (docs/protocol.md, "Runs and fencing").
+        /// Whether the guardian saw the holder's process exit (docs/internals/protocol.md, "Runs and fencing").
         dead: bool,
     },
     /// Urgent, from a guardian to all members: the agent process has exited, as have all runs that it started for any
@@ -450,8 +452,8 @@ pub enum Body {
         /// The process that exited. The message is trusted only if its header has the same process.
         holder: Process,
     },
-    /// Urgent, to an agent that is not a known member: the sender's cluster restored a snapshot (docs/protocol.md, S5).
-    /// An agent of a replaced cluster stops permanently.
+    /// Urgent, to an agent that is not a known member: the sender's cluster restored a snapshot
+    /// (docs/internals/protocol.md, S5). An agent of a replaced cluster stops permanently.
     Replaced {
         /// The replaced clusters.
         replaced_clusters: Vec<ClusterId>,

@@ -1,4 +1,4 @@
-//! The core's durable state, and the changes that it persists (docs/protocol.md, "Durable state").
+//! The core's durable state, and the changes that it persists (docs/internals/protocol.md, "Durable state").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Promise {
     pub lease: Duration,
 }
 
-/// Bootstrap progress (docs/protocol.md, F3, F4).
+/// Bootstrap progress (docs/internals/protocol.md, F3, F4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct BootstrapRecord {
     /// The only proposal that this data directory ever accepts.

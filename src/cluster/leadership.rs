@@ -1,4 +1,4 @@
-//! Leader election, leases and replication. This module implements docs/protocol.md.
+//! Leader election, leases and replication. This module implements docs/internals/protocol.md.
 //!
 //! An epoch is a Paxos ballot. A candidate first polls the voters, then claims an epoch. Each voter persists its
 //! promise and grants a lease. With a majority of grants, the new leader merges their registers and writes them back to
@@ -343,7 +343,7 @@ impl Leadership {
     }
 
     /// Suspends the lease until a new renewal is acknowledged, because the wall clock jumped relative to the other
-    /// clocks: the machine was frozen or migrated, or its clock was set (docs/protocol.md, "Special cases").
+    /// clocks: the machine was frozen or migrated, or its clock was set (docs/internals/protocol.md, "Special cases").
     pub fn handle_clock_jump(&mut self, now: Now) {
         if let Some((leader_state, _)) = self.election.leader_state_mut() {
             leader_state.suspend(&mut self.node, now);
@@ -374,9 +374,9 @@ impl Leadership {
         Some(id)
     }
 
-    /// Removes a voter before it leaves permanently (docs/protocol.md, "Voter changes"). Only the leader can do this,
-    /// and it never removes the last voter. The removal is complete when `voters` no longer lists the member. The
-    /// request is lost if the leadership term ends first, so the caller must check and retry.
+    /// Removes a voter before it leaves permanently (docs/internals/protocol.md, "Voter changes"). Only the leader can
+    /// do this, and it never removes the last voter. The removal is complete when `voters` no longer lists the member.
+    /// The request is lost if the leadership term ends first, so the caller must check and retry.
     pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
         let leader_state = self.election.leader_state_mut().filter(|_| self.node.acceptor.voters().is_some());
         let (leader_state, _) = leader_state.ok_or(RemoveVoterError::NotLeader)?;

@@ -6,7 +6,7 @@ use quorate_proto::Epoch;
 
 use super::Now;
 
-/// The maximum clock drift rate, ρ (docs/protocol.md, "Lease argument").
+/// The maximum clock drift rate, ρ (docs/internals/protocol.md, "Lease argument").
 pub(super) const MAX_CLOCK_DRIFT: f64 = 0.01;
 
 /// The right to act under an epoch until a deadline. A majority grants the lease, and a delegated run gets a part of
@@ -31,7 +31,7 @@ impl Lease {
     /// Creates the lease that a leader delegates to an executor whose request was sent at `requested_at`. `remaining`
     /// is the leader's remaining lease time when it responded, and `adoption_window` is how much longer started runs
     /// may continue. The lease is measured from the request and shortened for clock rates, so that it expires before
-    /// the leader's (docs/protocol.md, "Lease argument", with the leader as the grantor).
+    /// the leader's (docs/internals/protocol.md, "Lease argument", with the leader as the grantor).
     pub fn delegated(epoch: Epoch, requested_at: Now, remaining: Duration, adoption_window: Duration) -> Self {
         let adjust_for_drift = |duration: Duration| duration.mul_f64((1.0 - MAX_CLOCK_DRIFT) / (1.0 + MAX_CLOCK_DRIFT));
         Self {

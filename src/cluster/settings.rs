@@ -58,7 +58,7 @@ pub struct GossipTiming {
     pub reseed_period: Duration,
 }
 
-/// Timing of leases (docs/protocol.md, "Timing").
+/// Timing of leases (docs/internals/protocol.md, "Timing").
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseTiming {
     /// The lease duration that a voter grants (D).
@@ -138,7 +138,7 @@ pub struct Settings {
     pub mode: LeadershipMode,
     /// The timing of gossip and leases.
     pub timing: Timing,
-    /// The maximum number of voters (docs/protocol.md, "Voter changes"): 5.
+    /// The maximum number of voters (docs/internals/protocol.md, "Voter changes"): 5.
     pub max_voters: usize,
     /// How long a voter must be down before any learner takes its place, and how long a data directory is new: 10 min.
     pub replace_after: Duration,

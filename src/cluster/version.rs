@@ -1,9 +1,9 @@
 //! The cluster version, and the features that it allows.
 //!
 //! Each agent announces the latest version that it supports. The cluster stores one version, which every potential
-//! leader supports (docs/protocol.md, "Cluster version"). A record or message that an older agent would misread, ignore
-//! or destroy needs a [`Feature`]. Only writing and sending are gated: an agent reads everything that its binary
-//! understands.
+//! leader supports (docs/internals/protocol.md, "Cluster version"). A record or message that an older agent would
+//! misread, ignore or destroy needs a [`Feature`]. Only writing and sending are gated: an agent reads everything that
+//! its binary understands.
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 

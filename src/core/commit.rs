@@ -1,4 +1,4 @@
-//! The commit queue, which orders all of the agent's register reads and writes (docs/protocol.md, O3).
+//! The commit queue, which orders all of the agent's register reads and writes (docs/internals/protocol.md, O3).
 //!
 //! A write reaches the leader's replica before it reaches a majority, and voters acknowledge writes in any order.
 //! Therefore:

@@ -3,7 +3,7 @@
 //!
 //! Only the leader makes decisions and writes the journal. A member that executes a run for the leader (the *executor*)
 //! has no authority of its own. It polls the leader, and each response lists the runs that may continue, and for how
-//! long. The rules, from docs/protocol.md:
+//! long. The rules, from docs/internals/protocol.md:
 //!
 //! | rule | statement |
 //! |---|---|

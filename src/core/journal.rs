@@ -2,7 +2,7 @@
 //!
 //! Each task has one register, `run/<task>`, which also fences the task: only leaders write it, each in a higher epoch,
 //! so its epoch never decreases (I8). A new leader reads the journal to find the runs that were active
-//! (docs/protocol.md, "Runs and fencing").
+//! (docs/internals/protocol.md, "Runs and fencing").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -181,7 +181,7 @@ impl Journal {
 pub struct UnfinishedRun {
     /// The blocked task.
     pub task: TaskName,
-    /// The maximum time that the run may still be alive: W (docs/protocol.md, "Runs and fencing").
+    /// The maximum time that the run may still be alive: W (docs/internals/protocol.md, "Runs and fencing").
     pub wait: Duration,
     /// A human-readable reason for the wait.
     pub text: String,
@@ -199,8 +199,8 @@ pub fn outcome(outcome: Outcome, journal_result: Result<(), impl Display>) -> Ou
     }
 }
 
-/// Returns how long a run with this grace period may take to exit after its deadline (W in docs/protocol.md, "Runs and
-/// fencing").
+/// Returns how long a run with this grace period may take to exit after its deadline (W in docs/internals/protocol.md,
+/// "Runs and fencing").
 pub fn termination_time(grace: Duration) -> Duration {
     grace.mul_f64((1.0 + CLOCK_DRIFT_BOUND) / (1.0 - CLOCK_DRIFT_BOUND)) + KILL_LATENCY
 }

@@ -1,5 +1,5 @@
 //! The catalog of everything that the cluster stores. Each kind of register has a name, a type, an encoding and
-//! an encryption flag. docs/storage.md lists the current ones.
+//! an encryption flag. docs/internals/storage.md lists the current ones.
 //!
 //! To add a record, define a constant here, list it in `CURRENT` or [`ALL`], and make it [`extensible`]. If a suitable
 //! extensible record exists, add a field to it instead. Stored names and encodings never change.

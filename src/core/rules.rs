@@ -1,6 +1,6 @@
 //! Agent rules that the simulator can disable, one at a time, to prove that its checkers catch the violation.
 
-/// A rule from docs/protocol.md, "Write ordering".
+/// A rule from docs/internals/protocol.md, "Write ordering".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// The coordinator's writes take effect in the order of its decisions (O1).

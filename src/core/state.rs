@@ -1,5 +1,5 @@
-//! Fenced storage of Terraform state in the cluster (docs/protocol.md, "Runs and fencing"). Performs no I/O: it maps a
-//! request and its registers to a response and one batch of writes.
+//! Fenced storage of Terraform state in the cluster (docs/internals/protocol.md, "Runs and fencing"). Performs no I/O:
+//! it maps a request and its registers to a response and one batch of writes.
 //!
 //! Each task has a small *index* (register `state/<task>`) that records the state versions, the lock, and states that
 //! runs failed to write. The contents are in a ring buffer of [`RETAINED_VERSIONS`] separate registers

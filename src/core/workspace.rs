@@ -1,4 +1,4 @@
-//! Tracks where the one Terraform state of a task name is stored (docs/protocol.md, W1).
+//! Tracks where the one Terraform state of a task name is stored (docs/internals/protocol.md, W1).
 //!
 //! A name's record says where its state is, or that it is empty, and outlives the task. A run uses that state or is
 //! held. Only a name without a record searches elsewhere. A state with resources must be the recorded version or a later

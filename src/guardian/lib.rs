@@ -3,8 +3,8 @@
 //! Every command and Terraform step is a child of the *guardian*, never of the agent. The agent starts the guardian
 //! once ([`Guardian::start`]) and talks to it over a socket pair. The guardian (`quorate-guardian`, falling back to
 //! `quorate guardian`; [`main`]) starts the requested runs, forwards their output, and terminates them on its own when
-//! the lease expires. The agent cannot guarantee that, because it may be suspended, hung or killed (docs/protocol.md,
-//! "Runs and fencing").
+//! the lease expires. The agent cannot guarantee that, because it may be suspended, hung or killed
+//! (docs/internals/protocol.md, "Runs and fencing").
 //!
 //! # When a run is stopped
 //!

@@ -1,5 +1,5 @@
 //! Success markers for scheduled commands, which a guardian leaves for the next agent that uses its data directory
-//! (docs/protocol.md, O16).
+//! (docs/internals/protocol.md, O16).
 //!
 //! These successes may not have reached any other agent. Each marker is an empty file named after the run and its
 //! ticket. The guardian only creates them on exit, because a hung disk must not prevent it from terminating runs.

@@ -1,5 +1,5 @@
 //! Checks for free space before each write: after a transaction that runs out of space, the store must be read again
-//! (docs/protocol.md, R6).
+//! (docs/internals/protocol.md, R6).
 
 use std::io;
 use std::path::Path;

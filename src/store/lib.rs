@@ -3,7 +3,8 @@
 //! An agent that loses a promise breaks the protocol, so the store has three rules:
 //!
 //! - *Durable on return:* [`Store::commit`] writes all changes in one transaction and returns after the fsync.
-//! - *Fail-stop:* after any error the store accepts no more changes (docs/protocol.md, R6). After a failed fsync, the
+//! - *Fail-stop:* after any error the store accepts no more changes (docs/internals/protocol.md, R6). After a failed
+//! fsync, the
 //!   next one may succeed without having written anything. Only a new process that rereads the file can trust it.
 //! - *Verify before writing:* redb repairs a file in place on open. [`Store::open`] therefore first opens the file
 //!   through an in-memory overlay, verifies every page and record, and only then opens it for writing. A file that is
@@ -16,8 +17,8 @@
 //! detects a lost commit.
 //!
 //! `cluster::durable` defines what the state means. The store cannot detect a disk that loses an acknowledged fsync, or
-//! a whole directory restored from an old copy (docs/protocol.md, "Fault model"). All calls block: keep them off the
-//! gossip thread.
+//! a whole directory restored from an old copy (docs/internals/protocol.md, "Fault model"). All calls block: keep them
+//! off the gossip thread.
 
 mod batch;
 mod blobs;

@@ -1,5 +1,5 @@
-//! The snapshot file format (docs/storage.md, "Snapshots"). Snapshots are streamed, with only one value in memory at a
-//! time.
+//! The snapshot file format (docs/internals/storage.md, "Snapshots"). Snapshots are streamed, with only one value in
+//! memory at a time.
 //!
 //! `restore` decides which registers a snapshot includes and how they are restored.
 

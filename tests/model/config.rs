@@ -38,8 +38,8 @@ pub(crate) enum Kind {
 
 pub(crate) const KINDS: usize = 8;
 
-/// A disabled driver rule (docs/protocol.md, "Runs and fencing"). The model has its own drivers, so it defines these
-/// mutations itself.
+/// A disabled driver rule (docs/internals/protocol.md, "Runs and fencing"). The model has its own drivers, so it
+/// defines these mutations itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DriverBug {
     None,

@@ -4,9 +4,9 @@
 //! The model has three successive leaders and two executors. Time advances in seconds. A message may arrive at any
 //! time, once, twice, or never. Leaders step down, a lease expires while a start is being written to the journal, and
 //! executors die, stop responding, or restart. There is a single clock. Clock drift is covered by the shortening of
-//! delegated leases, which also applies in this model, and by docs/protocol.md, "Lease argument". Each delegation rule
-//! is disabled in turn, and the checker must then find two concurrent runs of one task, or a member that follows a
-//! stale leader.
+//! delegated leases, which also applies in this model, and by docs/internals/protocol.md, "Lease argument". Each
+//! delegation rule is disabled in turn, and the checker must then find two concurrent runs of one task, or a member
+//! that follows a stale leader.
 
 mod state;
 mod world;

@@ -1,5 +1,5 @@
-//! Models runs: the driver's journal for one task, and the guardian that outlives the agent (docs/protocol.md, "Runs
-//! and fencing").
+//! Models runs: the driver's journal for one task, and the guardian that outlives the agent
+//! (docs/internals/protocol.md, "Runs and fencing").
 //!
 //! The journal (`journal`), lease, release and death notification are production code. The few driver steps between
 //! them mirror `run::runner`, which needs a real process.

@@ -1,4 +1,4 @@
-//! An external observer that records a behavior and checks the invariants (docs/protocol.md, "Invariants").
+//! An external observer that records a behavior and checks the invariants (docs/internals/protocol.md, "Invariants").
 //!
 //! As in the simulator's checkers, a value's origin is the version of its first write, and a later value has a higher
 //! origin. The observations are part of the model state, because the invariants apply to histories.

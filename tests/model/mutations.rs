@@ -1,5 +1,5 @@
 //! One mutation test per rule. With the rule disabled, the checker must find a violation and a shortest trace
-//! (docs/protocol.md, "Tests").
+//! (docs/internals/protocol.md, "Tests").
 
 use std::time::Duration;
 

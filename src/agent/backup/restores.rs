@@ -1,5 +1,5 @@
 //! Restores a snapshot. The leader writes its entries under temporary keys during the upload, then commits them with a
-//! single write (docs/protocol.md, S1).
+//! single write (docs/internals/protocol.md, S1).
 
 use std::sync::Arc;
 use std::time::Duration;

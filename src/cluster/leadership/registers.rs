@@ -4,8 +4,8 @@
 //! value. The tombstone is removed once a watermark covers it (`replication::tombstones`). The number of keys is
 //! limited.
 //!
-//! Each key is a separate register, and the highest version takes precedence (docs/protocol.md, "Overview"). A version
-//! always identifies the same value (I3), so two stores with equal keys and versions hold equal values.
+//! Each key is a separate register, and the highest version takes precedence (docs/internals/protocol.md, "Overview").
+//! A version always identifies the same value (I3), so two stores with equal keys and versions hold equal values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Snapshot restore (docs/protocol.md, S1 to S5).
+//! Snapshot restore (docs/internals/protocol.md, S1 to S5).
 //!
 //! A snapshot is too large for one batch, so the leader first *stages* its registers under other keys, and then writes
 //! one small register, the [`Restore`]. That write is the commit point: any leader that finds it moves the staged

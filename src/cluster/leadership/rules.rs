@@ -1,7 +1,7 @@
 //! The safety rules. All are always enforced, except that the simulator can disable individual rules to prove that its
-//! checkers detect the violation (docs/protocol.md, "Tests").
+//! checkers detect the violation (docs/internals/protocol.md, "Tests").
 
-/// A rule of docs/protocol.md that the simulator can remove.
+/// A rule of docs/internals/protocol.md that the simulator can remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
     /// An agent accepts a register, or becomes the leader, only once it has the referenced blobs (R2, R8).
@@ -20,7 +20,7 @@ pub enum Rule {
     OwnPromiseFirst,
     /// An epoch is claimed only if a majority would grant it (R5).
     PreClaimFirst,
-    /// An abandoned claim is never acted on (docs/protocol.md, "Giving up a claim").
+    /// An abandoned claim is never acted on (docs/internals/protocol.md, "Giving up a claim").
     DropAbandonedClaim,
     /// A new leader merges the registers of the granting quorum (R8).
     MergeOverQuorum,
@@ -46,8 +46,8 @@ pub enum Rule {
     SeedsInProposal,
     /// Bootstrap requires all initial voters, not just a majority (F4).
     UnanimousBootstrap,
-    /// Stale copies of a data directory, and duplicate processes on one, are rejected (docs/protocol.md, "Special
-    /// cases").
+    /// Stale copies of a data directory, and duplicate processes on one, are rejected (docs/internals/protocol.md,
+    /// "Special cases").
     RejectStaleCopies,
     /// Candidates do not wait for a leader that stopped renewing, regardless of its gossip state. This is for speed,
     /// not safety.

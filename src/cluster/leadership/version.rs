@@ -1,4 +1,5 @@
-//! Stores and raises the cluster version, and keeps older agents from becoming the leader (docs/protocol.md, V1 to V4).
+//! Stores and raises the cluster version, and keeps older agents from becoming the leader (docs/internals/protocol.md,
+//! V1 to V4).
 //!
 //! Members announce their versions in gossip, because released message formats cannot gain a field. A wrong
 //! announcement cannot break I1 to I12: the version only determines which agents may claim, and what a leader may

@@ -1,5 +1,5 @@
 //! The voter set: bootstrap ([`bootstrap`]), duplicate IDs ([`id_conflicts`]), and voter changes, which happen one at a
-//! time and only after the data is replicated (docs/protocol.md, R17 to R21).
+//! time and only after the data is replicated (docs/internals/protocol.md, R17 to R21).
 //!
 //! [`selection`] chooses the next change, [`swap`] stores a two-step change, and [`readiness`] decides when a rollout
 //! may stop the next machine. [`turnover`] records why a member lost its vote.

@@ -1,5 +1,5 @@
 //! Detects two live processes with one ID, on different data directories or on copies of the same one
-//! (docs/protocol.md, "Special cases").
+//! (docs/internals/protocol.md, "Special cases").
 //!
 //! Two identities alone prove nothing, because one process may have just exited. But if an agent receives packets from
 //! the older one, from the newer one half a second later, and then from the older one again, both are running. A packet

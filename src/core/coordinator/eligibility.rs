@@ -1,5 +1,5 @@
 //! Decides which voters are eligible, and therefore which one should be the leader (see eligibility in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! The leader compares the voters' reports, including its own. It flags a voter as ineligible if that voter can run
 //! fewer tasks than another. Each flag is replicated, so all agents rank the same candidates last, even after the

@@ -2,7 +2,7 @@
 //! results.
 //!
 //! No process starts until a majority has stored its journal entry. An attempt's result is written together with its
-//! event (docs/protocol.md, "Runs and fencing").
+//! event (docs/internals/protocol.md, "Runs and fencing").
 //!
 //! [`delegator`] dispatches the attempts, [`applied`] stores the task histories, [`detached_runs`] handles late reports
 //! about runs that lost their leader, and [`sequence`] runs or inspects each task once.

@@ -1,4 +1,4 @@
-//! The leader's records of where each task's Terraform state is stored (docs/protocol.md, W1).
+//! The leader's records of where each task's Terraform state is stored (docs/internals/protocol.md, W1).
 //!
 //! [`state_pushes`] pushes the states that applies could not save, [`renames`] makes a new task wait for a removed
 //! task's state, and [`task_removal`] decides which records and holds outlive a task.

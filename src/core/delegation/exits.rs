@@ -1,4 +1,4 @@
-//! The runs on this agent whose exit a leader may not know (docs/protocol.md, "Exit reports").
+//! The runs on this agent whose exit a leader may not know (docs/internals/protocol.md, "Exit reports").
 //!
 //! A run becomes *detached* when its leader loses the lease or stops confirming it. The agent then reports the run
 //! until a leader acknowledges its exit. That leader can stop waiting for the run, have it killed, or rerun the task if

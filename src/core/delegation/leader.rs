@@ -21,8 +21,8 @@ pub struct Assignment {
     pub executor: MemberId,
     /// Identifies the executor's process.
     pub boot: BootNonce,
-    /// The termination time: how long a run may take to exit after its deadline (W in docs/protocol.md, "Runs and
-    /// fencing").
+    /// The termination time: how long a run may take to exit after its deadline (W in docs/internals/protocol.md, "Runs
+    /// and fencing").
     pub termination_time: Duration,
 }
 

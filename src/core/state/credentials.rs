@@ -38,7 +38,7 @@ pub struct StateAccess {
     /// The run's fencing token.
     pub token: Token,
     /// How long the run's requests are retried while there is no leader. The time to terminate the run is enough (W in
-    /// docs/protocol.md, "Runs and fencing").
+    /// docs/internals/protocol.md, "Runs and fencing").
     pub retry_window: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Tracks the Terraform actions that were planned but have not completed (docs/protocol.md, W8).
+//! Tracks the Terraform actions that were planned but have not completed (docs/internals/protocol.md, W8).
 //!
 //! Terraform saves a resource before it invokes the actions that follow the change, and keeps no record of them. If
 //! such an action fails, no later plan contains it. A run therefore stores these actions before it applies.

@@ -1,5 +1,5 @@
 //! What an apply reported about its resources. The leader needs that to push the apply's unsaved state over a version
-//! that the apply saved on its way, because a state does not say who wrote it (docs/protocol.md, W9).
+//! that the apply saved on its way, because a state does not say who wrote it (docs/internals/protocol.md, W9).
 
 use std::collections::BTreeSet;
 

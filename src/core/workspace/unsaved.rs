@@ -1,4 +1,5 @@
-//! Decides what to do with a state that an apply could not save to a Terraform backend (docs/protocol.md, W9).
+//! Decides what to do with a state that an apply could not save to a Terraform backend (docs/internals/protocol.md,
+//! W9).
 //!
 //! `terraform state push` compares only serials, and each failed write has raised the file's. It would therefore
 //! overwrite a newer state. A file is pushed only onto the version that its apply started from, or onto a later one that

@@ -3,7 +3,7 @@
 //!
 //! Terraform does not report the lock ID that it generates, but the lock includes `user@host` and its creation time. A
 //! run therefore records these before starting each locking process, and removes the record when the process exits
-//! cleanly. The remaining records identify the locks that lost runs may have left (docs/protocol.md, W6).
+//! cleanly. The remaining records identify the locks that lost runs may have left (docs/internals/protocol.md, W6).
 
 use serde::{Deserialize, Serialize};
 

@@ -14,8 +14,8 @@ const RECEIVE_BUFFER: usize = 1 << 21;
 /// If the wall clock advances this much more than the boot clock between two wake-ups, the machine was frozen or moved.
 const FREEZE_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// Detects a machine freeze, after which the wall clock jumps ahead of the boot clock (docs/protocol.md, "Special
-/// cases").
+/// Detects a machine freeze, after which the wall clock jumps ahead of the boot clock (docs/internals/protocol.md,
+/// "Special cases").
 pub(super) struct FreezeDetector {
     wall: chrono::DateTime<chrono::Utc>,
     boot: Duration,

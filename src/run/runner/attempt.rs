@@ -1,8 +1,8 @@
 //! One attempt of a run of any kind, from its revision to its result.
 //!
-//! The order follows docs/protocol.md, "Runs and fencing": a majority has the journal entry before anything starts. The
-//! lease is checked after that, and again in the guardian immediately before the start. Files are written and hashed
-//! while the journal is being written.
+//! The order follows docs/internals/protocol.md, "Runs and fencing": a majority has the journal entry before anything
+//! starts. The lease is checked after that, and again in the guardian immediately before the start. Files are written
+//! and hashed while the journal is being written.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;

@@ -68,7 +68,7 @@ impl World {
         let next = self.rng.exponential(self.scenario.request_interval * 3);
         self.after(next, SimEvent::ClientRequest { client });
         if !self.requires_quorum() {
-            return; // Without a quorum, reads have no guarantees (docs/protocol.md, "Special cases").
+            return; // Without a quorum, reads have no guarantees (docs/internals/protocol.md, "Special cases").
         }
         let key = self.rng.index(KEYS.len());
         // The last slots in a history are reserved for the reads after the faults.

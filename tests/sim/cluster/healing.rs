@@ -16,7 +16,7 @@ use crate::leadership::facts::Violation;
 /// The polling interval, and how long the cluster must stay continuously healthy.
 const STEP: SimTime = 250 * MS;
 const STABLE_PERIOD: SimTime = 500 * MS;
-/// The settle time doubles with every failure, up to this limit (docs/protocol.md, "Timing").
+/// The settle time doubles with every failure, up to this limit (docs/internals/protocol.md, "Timing").
 const SETTLE_MAX: SimTime = 300 * SECOND;
 
 impl World {

@@ -1,4 +1,4 @@
-//! Mutation tests: the composed core must also fail when a rule is disabled (docs/protocol.md, "Tests").
+//! Mutation tests: the composed core must also fail when a rule is disabled (docs/internals/protocol.md, "Tests").
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 

@@ -368,8 +368,8 @@ impl World {
         self.pauses
     }
 
-    /// Whether leadership requires a quorum. Otherwise I1, I3 to I6 and I9 are not guaranteed (docs/protocol.md,
-    /// "Special cases").
+    /// Whether leadership requires a quorum. Otherwise I1, I3 to I6 and I9 are not guaranteed
+    /// (docs/internals/protocol.md, "Special cases").
     pub(super) fn requires_quorum(&self) -> bool {
         self.scenario.mode == LeadershipMode::Quorum
     }

@@ -1,4 +1,5 @@
-//! One checker per invariant (docs/protocol.md, "Invariants"). Each reads the facts one by one and reports a violation.
+//! One checker per invariant (docs/internals/protocol.md, "Invariants"). Each reads the facts one by one and reports a
+//! violation.
 //!
 //! The test of each checker feeds it a broken history. The mutations feed it broken code.
 

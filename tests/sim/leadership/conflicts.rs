@@ -1,4 +1,5 @@
-//! Distinguishes two agents with the same name from one agent that lost its disk (docs/protocol.md, "Special cases").
+//! Distinguishes two agents with the same name from one agent that lost its disk (docs/internals/protocol.md, "Special
+//! cases").
 
 use quorate_core::cluster::leadership::Rules;
 use quorate_proto::message::{Body, Commits, Header, Message, Process, Round};

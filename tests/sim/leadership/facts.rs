@@ -79,7 +79,7 @@ pub(crate) enum Fact<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Violation {
-    /// The invariant's name in docs/protocol.md, "Invariants".
+    /// The invariant's name in docs/internals/protocol.md, "Invariants".
     pub(crate) invariant: &'static str,
     pub(crate) text: String,
     pub(crate) at: SimTime,

@@ -178,7 +178,7 @@ impl World {
         let is_bootstrapping = self.hosts.iter().all(|h| h.disk.durable.cluster.is_none());
         let instance = self.hosts[host].disk.durable.instance;
         let tolerable = if is_bootstrapping || self.scenario.faults_start == 0 {
-            // Only one disk may be lost during bootstrap (docs/protocol.md, "Bootstrap").
+            // Only one disk may be lost during bootstrap (docs/internals/protocol.md, "Bootstrap").
             self.lost.is_empty()
         } else {
             self.hosts.iter().all(|h| {

@@ -17,8 +17,8 @@ use super::node::Host;
 use super::scenario::{SECOND, ViewAccuracy};
 use super::world::{GRANT, World};
 
-/// The settle time doubles with each failure of a member, up to five minutes (docs/protocol.md, "Timing"). Several
-/// lower IDs may take over one after the other.
+/// The settle time doubles with each failure of a member, up to five minutes (docs/internals/protocol.md, "Timing").
+/// Several lower IDs may take over one after the other.
 const RECOVERY_TIMEOUT: SimTime = 700 * SECOND;
 /// How long the cluster must stay healthy.
 const STABLE_PERIOD: SimTime = 2 * SECOND;

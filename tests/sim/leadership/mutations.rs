@@ -1,4 +1,5 @@
-//! Mutation tests: the checkers must find a violation when any one rule is disabled (docs/protocol.md, "Tests").
+//! Mutation tests: the checkers must find a violation when any one rule is disabled (docs/internals/protocol.md,
+//! "Tests").
 //!
 //! Each rule has a scenario that frequently produces the situations that the rule guards against. One of the listed
 //! invariants must be violated within a bounded number of seeds.

@@ -1,5 +1,5 @@
-//! Detects impossible numbers in messages, caused by disk corruption, an incorrect restore or a bug (docs/protocol.md,
-//! R5).
+//! Detects impossible numbers in messages, caused by disk corruption, an incorrect restore or a bug
+//! (docs/internals/protocol.md, R5).
 //!
 //! Such a message is dropped without affecting any epoch, register, lease or timer. It is counted by the kind of
 //! number, and an alarm reports the member and the fix.

@@ -1,4 +1,5 @@
-//! Stops the agents of a lost cluster when they contact the cluster that restored its snapshot (docs/protocol.md, S5).
+//! Stops the agents of a lost cluster when they contact the cluster that restored its snapshot
+//! (docs/internals/protocol.md, S5).
 //!
 //! Those agents cannot join, because the cluster ID differs (F6), but a majority of them could elect a leader and run
 //! the same tasks. Members therefore send every unknown agent the list of clusters that theirs replaces.

@@ -1,4 +1,4 @@
-//! Detects stale copies and clones of a peer's data directory (docs/protocol.md, "Special cases").
+//! Detects stale copies and clones of a peer's data directory (docs/internals/protocol.md, "Special cases").
 //!
 //! Every message carries the sender's transaction count, both at startup and now. Startup is itself a transaction, so a
 //! process on the real directory starts with a higher count than any previous process reached. A process with a lower

@@ -2,7 +2,7 @@
 //!
 //! `Election::resolve_leader_conflict` handles conflicts between two leaders in `alive` mode.
 //!
-//! # Two claims of one epoch (docs/protocol.md, "Giving up a claim")
+//! # Two claims of one epoch (docs/internals/protocol.md, "Giving up a claim")
 //!
 //! Two claimants that have each promised an epoch to themselves cannot grant it to each other. If a majority needs
 //! both, neither wins, and both promises would have to expire. The claimant with the higher ID therefore gives up as

@@ -51,7 +51,7 @@ impl ReleaseReason {
 /// agent because a failed claim is also released, while the winner of the same epoch still has runs.
 pub type ReleasedEpochs = BTreeSet<(Epoch, MemberId)>;
 
-/// The messages that a guardian may send for its dead agent (docs/protocol.md, "Runs and fencing").
+/// The messages that a guardian may send for its dead agent (docs/internals/protocol.md, "Runs and fencing").
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DeathNotification {
     /// Sent as soon as the agent is dead: it no longer acts.

@@ -49,8 +49,8 @@ impl Follower {
         }
     }
 
-    /// Compares how fast a follower's clock and ours run (docs/protocol.md, "Special cases"). Returns whether the
-    /// sample was long enough for a result.
+    /// Compares how fast a follower's clock and ours run (docs/internals/protocol.md, "Special cases"). Returns whether
+    /// the sample was long enough for a result.
     pub(crate) fn compare_clocks(&mut self, node: &mut Node, id: &MemberId, remote_ms: u64, now: Now) -> bool {
         let rtt = node.timing.retry;
 
@@ -171,8 +171,8 @@ impl Followers {
     }
 
     /// Whether the local clock rate differs from that of most voters, in which case this agent must not be the leader
-    /// (docs/protocol.md, "Special cases"). A single mismatch does not show which clock is wrong, and a follower's
-    /// faulty clock is no reason to step down.
+    /// (docs/internals/protocol.md, "Special cases"). A single mismatch does not show which clock is wrong, and a
+    /// follower's faulty clock is no reason to step down.
     pub(super) fn is_local_clock_outlier(&self, node: &Node) -> bool {
         let voters = node.voters();
         let has_clock_skew = |voter: &&Voter| self.get(&voter.id).is_some_and(|follower| follower.clock_differs);

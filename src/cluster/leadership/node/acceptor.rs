@@ -20,7 +20,7 @@ use crate::leadership::rules::{Rule, Rules};
 const JUMP_MAX: u64 = 1 << 32;
 /// How far observed epochs can raise the next claim above the latest promise, so that other voters still accept it.
 const OBSERVED_JUMP_MAX: u64 = 1 << 20;
-/// The upper bound for epochs, far from overflow (docs/protocol.md, R5).
+/// The upper bound for epochs, far from overflow (docs/internals/protocol.md, R5).
 const EPOCH_MAX: u64 = 1 << 63;
 
 /// The rejection of a request, which changes no state.

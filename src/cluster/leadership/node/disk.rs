@@ -1,8 +1,8 @@
 //! Tracks the pending writes, and whether the local disk is slow, hung or failing.
 //!
 //! A slow disk only delays this agent. With a [`DiskFault`], the agent can neither promise nor acknowledge, so it cannot
-//! vote or be the leader (docs/protocol.md, "Slow and failing disks"). Its stored data remains readable, and it still
-//! responds to renewals, which store nothing.
+//! vote or be the leader (docs/internals/protocol.md, "Slow and failing disks"). Its stored data remains readable, and
+//! it still responds to renewals, which store nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

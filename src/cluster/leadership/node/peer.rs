@@ -14,7 +14,7 @@ use crate::member::MemberState;
 /// How many failures of one member are remembered. `settle` is not doubled more often than this.
 const FAILURES_MAX: usize = 16;
 
-/// The maximum stabilization period for a flapping member (docs/protocol.md, "Timing").
+/// The maximum stabilization period for a flapping member (docs/internals/protocol.md, "Timing").
 const SETTLE_MAX: Duration = Duration::from_mins(5);
 
 /// Failures older than this do not count as flapping.

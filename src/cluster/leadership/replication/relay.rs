@@ -1,4 +1,4 @@
-//! Relays keep the leader's load independent of the cluster size (docs/protocol.md, "Many learners").
+//! Relays keep the leader's load independent of the cluster size (docs/internals/protocol.md, "Many learners").
 //!
 //! The leader communicates only with the voters and a few *near* learners, which can replace a voter. In each round, it
 //! appoints some near learners as relays. A relay forwards each renewal and each new batch to its share of the other

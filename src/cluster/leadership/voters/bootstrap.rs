@@ -1,4 +1,4 @@
-//! Bootstrap: how N new agents agree once on the initial voters (docs/protocol.md, F1 to F6).
+//! Bootstrap: how N new agents agree once on the initial voters (docs/internals/protocol.md, F1 to F6).
 //!
 //! A new agent sends its bootstrap settings to all agents that it knows. Once it sees all its seeds and enough new
 //! agents for `expect`, all with the same cluster name, `expect` and seed list, it persists its acceptance of a

@@ -1,4 +1,5 @@
-//! Resolves duplicate IDs: the voter keeps running, and the other agent must stop (docs/protocol.md, "Special cases").
+//! Resolves duplicate IDs: the voter keeps running, and the other agent must stop (docs/internals/protocol.md, "Special
+//! cases").
 //!
 //! An agent that lost its disk looks like a duplicate: a known ID with a different data directory. No agent is
 //! therefore stopped without proof that both are alive. Gossip has that proof when it receives packets from both in

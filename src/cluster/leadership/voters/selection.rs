@@ -1,4 +1,4 @@
-//! The leader's choice of the next voter change (docs/protocol.md, "Voter changes").
+//! The leader's choice of the next voter change (docs/internals/protocol.md, "Voter changes").
 //!
 //! Operators spread voters over zones, so a healthy voter keeps its vote unless the lowest ID needs it to lead.
 

@@ -1,5 +1,5 @@
-//! Corrects data that was restored from a snapshot, so that a leader does not treat it as current (docs/protocol.md, W2
-//! to W4).
+//! Corrects data that was restored from a snapshot, so that a leader does not treat it as current
+//! (docs/internals/protocol.md, W2 to W4).
 //!
 //! The lost cluster kept running after the snapshot was taken. It may have executed any scheduled run up to the
 //! restore, and applied any change.

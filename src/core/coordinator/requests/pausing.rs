@@ -1,4 +1,4 @@
-//! Pauses and resumes the cluster, and decides which requests bypass a pause (docs/protocol.md, O9).
+//! Pauses and resumes the cluster, and decides which requests bypass a pause (docs/internals/protocol.md, O9).
 //!
 //! A pause prevents new runs but does not terminate runs in progress. Triggers are retained, so each triggered task
 //! runs once after the pause.

@@ -1,4 +1,4 @@
-//! Handles late reports about runs that lost their leader (docs/protocol.md, "Exit reports").
+//! Handles late reports about runs that lost their leader (docs/internals/protocol.md, "Exit reports").
 
 use std::time::Duration;
 

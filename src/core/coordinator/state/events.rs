@@ -1,5 +1,5 @@
-//! The task and member events that a leader publishes. They feed `/v1/events` and notifications (docs/protocol.md,
-//! O11).
+//! The task and member events that a leader publishes. They feed `/v1/events` and notifications
+//! (docs/internals/protocol.md, O11).
 //!
 //! The component that makes a decision records its event here. The event is deferred until that decision's writes are
 //! committed, so events are published in commit order and are never merged.

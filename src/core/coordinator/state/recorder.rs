@@ -1,4 +1,4 @@
-//! Orders the coordinator's writes, and defers the outputs that depend on them (docs/protocol.md, O1 and O2).
+//! Orders the coordinator's writes, and defers the outputs that depend on them (docs/internals/protocol.md, O1 and O2).
 //!
 //! Only one batch is in flight at a time. Decisions made in the meantime form the next *round*: its writes are merged,
 //! and its deferred actions are released once all of them are committed. A majority therefore always stores a prefix of

@@ -1,4 +1,5 @@
-//! Tracks scheduled commands that succeeded but whose agent could not store the result (docs/protocol.md, O16).
+//! Tracks scheduled commands that succeeded but whose agent could not store the result (docs/internals/protocol.md,
+//! O16).
 //!
 //! A scheduled command must not run twice for one scheduled time. Its agent therefore reports the success to the
 //! voters, or the guardian does if the agent is dead or hung. Each voter remembers the report, because it may become

@@ -1,4 +1,5 @@
-//! Holds a renamed task for an operator, because it would otherwise recreate all its resources (docs/protocol.md, W5).
+//! Holds a renamed task for an operator, because it would otherwise recreate all its resources
+//! (docs/internals/protocol.md, W5).
 //!
 //! A new task is a suspected rename if it would do the same work as a removed task. The suspicion is stored before the
 //! new task is, and the task cannot run until the driver has read the Terraform states. If the removed task has

@@ -1,5 +1,5 @@
 //! Pushes the states that applies could not save to a Terraform backend, for as long as their holds stand
-//! (docs/protocol.md, W9).
+//! (docs/internals/protocol.md, W9).
 //!
 //! Each attempt is a one-off run on the leader, so it has the task's lease and follows every earlier run.
 

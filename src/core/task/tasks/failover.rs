@@ -29,7 +29,8 @@ use crate::task::{AcceptedLoss, Level, RunId, SavedHistory, TaskName, TaskOutput
 pub struct PreviousRunWait {
     /// Name of the task.
     pub task: TaskName,
-    /// The `Now::mono` time until which the run may still be executing (W in docs/protocol.md, "Runs and fencing").
+    /// The `Now::mono` time until which the run may still be executing (W in docs/internals/protocol.md, "Runs and
+    /// fencing").
     pub until: Duration,
     /// A human-readable reason for waiting.
     pub text: String,

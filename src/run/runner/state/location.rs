@@ -1,4 +1,4 @@
-//! Records the location and version of a run's Terraform state (docs/protocol.md, W1).
+//! Records the location and version of a run's Terraform state (docs/internals/protocol.md, W1).
 
 use std::sync::PoisonError;
 

@@ -1,4 +1,4 @@
-//! Stops a run whose state is gone, because it would create its resources again (docs/protocol.md, W1).
+//! Stops a run whose state is gone, because it would create its resources again (docs/internals/protocol.md, W1).
 //!
 //! The task gets a warning and no hold, so the retry after the state is restored needs no operator.
 

@@ -1,4 +1,4 @@
-//! Checks that no process acts on an abandoned claim (docs/protocol.md, "Giving up a claim").
+//! Checks that no process acts on an abandoned claim (docs/internals/protocol.md, "Giving up a claim").
 
 use std::collections::BTreeSet;
 
