@@ -25,6 +25,13 @@
 //! - If the hour is `*` (`*/10 * * * *`), the schedule keeps its interval through a repeated hour and across a gap.
 //!
 //! System clock adjustments are handled in `task/timers.rs`.
+//!
+//! # Why not `croner`
+//!
+//! `croner` 5.1.3 drops a skipped time if the gap ends on a day that does not match, such as `30 23 * * SAT` in
+//! `America/Nuuk` on March 27, 2027. It also differs from CTS: it rejects `0 0 * * SUNDAY`, counts the year step in
+//! `0 0 1 1 * */3` from 0 instead of 1970, and matches every day for `0 0 14 * 5,*`. An adapter that translates the
+//! fields and implements chrono's `TimeZone` for [`Zone`] exceeds 100 lines, without the warnings or a DST fix.
 
 mod calendar;
 mod field;
