@@ -503,14 +503,14 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             let stage = match hold.push_status() {
                 Some(PushStatus::Locked) => "-locked",
                 Some(PushStatus::Abandoned) => "-abandoned",
-                Some(PushStatus::Retrying) | None => "",
+                Some(PushStatus::Retrying { .. }) | None => "",
             };
             let id = format!("hold-{task}-{reason}-{}{stage}", hold.since_ms);
             let subject = task_subject(hold.run.map(|run| run.to_string()));
             let status_text = if hold.blocks { "is held" } else { "has a warning" };
             let show = format!("`quorate task show {task}`");
             let advice = match (hold.push_status(), hold.advised_command()) {
-                (Some(PushStatus::Retrying), _) => {
+                (Some(PushStatus::Retrying { .. }), _) => {
                     "the leader keeps trying to push the state, and then releases the task".to_owned()
                 }
                 (Some(PushStatus::Abandoned), _) => {

@@ -5,11 +5,14 @@
 //!
 //! `state` and the coordinator detect the causes, and `task` prevents a held task from starting.
 
+mod push;
+
 use std::collections::BTreeSet;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use self::push::PushStatus;
 use crate::extensible::{Unencoded, is_default};
 use crate::ids::RunId;
 use crate::resource_changes::{Action, ResourcesToCheck};
@@ -20,26 +23,6 @@ const MAX_HOLDS: usize = 10;
 const LOST_CREATIONS_MAX: usize = 3;
 /// What to do with a resource that the state is missing.
 const ORPHAN_ADVICE: &str = "import or delete them, unless another address manages the same object";
-
-/// How the hold for a backend's unsaved state ends, until the leader knows that it cannot push the file.
-const PUSH_ADVICE: &str = "Fix the backend: the leader keeps trying to push the file, and then releases the task. To push it \
-                           yourself, compare both states first, and log in to that agent";
-/// The words that replace [`PUSH_ADVICE`] in each other [`PushStatus`].
-const PUSH_LOCKED: &str = "A lock blocks the leader's push";
-const PUSH_CONFLICTS: &str = "The leader does not push it, because the backend";
-const PUSH_IMPOSSIBLE: &str = "The leader cannot push it";
-
-/// What the leader does about a state that an apply could not save to a backend. Only the hold's text records this,
-/// because all releases store and exchange the same fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PushStatus {
-    /// The leader keeps trying, and then releases the hold.
-    Retrying,
-    /// The leader keeps trying, but an operator must release a lock first.
-    Locked,
-    /// The leader has given up.
-    Abandoned,
-}
 
 /// Why a task has a hold or warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
@@ -92,6 +75,7 @@ impl Reason {
 /// A hold or warning on a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
+#[serde(remote = "Self")]
 pub struct Hold {
     /// Why the hold was placed.
     pub reason: Reason,
@@ -111,6 +95,21 @@ pub struct Hold {
     /// The resources that the run may have changed. Not in `text`, because addresses require the operate role.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resources: Unencoded<ResourcesToCheck>,
+    /// What the leader does about the state, if an apply could not save it to a backend.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub push: Unencoded<Option<PushStatus>>,
+}
+
+impl Serialize for Hold {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Hold {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::deserialize(deserializer).map(Self::with_push_status)
+    }
 }
 
 /// Serializes the run ID as bytes rather than as a string, as hold records require.
@@ -132,8 +131,17 @@ mod run_as_numbers {
 impl Hold {
     /// Creates a hold that `quorate state dismiss` releases.
     pub fn new(task: &str, reason: Reason, text: String) -> Self {
-        let (command, resources) = (dismiss_command(task), Unencoded::default());
-        Self { reason, blocks: true, text, command, since_ms: 0, run: None, agent: None, resources }
+        Self {
+            reason,
+            blocks: true,
+            text,
+            command: dismiss_command(task),
+            since_ms: 0,
+            run: None,
+            agent: None,
+            resources: Unencoded::default(),
+            push: Unencoded::default(),
+        }
     }
 
     /// Sets the run and agent that caused the hold.
@@ -169,96 +177,6 @@ impl Hold {
              missing resources that it created. Look for such resources, and {ORPHAN_ADVICE}"
         );
         Self { text, ..Self::lost_apply(task, run, agent) }
-    }
-
-    /// Creates the hold for a state that an apply could not save to a backend. `push` is the command that pushes `file`.
-    pub fn unsaved_in_backend(task: &str, run: RunId, agent: &impl std::fmt::Display, file: &str, push: &str) -> Self {
-        let text = format!(
-            "an apply could not save its state, so the stored state is stale. The state is in {file} on {agent}. \
-             {PUSH_ADVICE}"
-        );
-        let command = format!("{push} && {}", dismiss_command(task));
-        Self { command, ..Self::new(task, Reason::UnsavedState, text) }.with_run(run, &agent)
-    }
-
-    /// Returns what the leader does about this hold's state, if the hold began as [`Self::unsaved_in_backend`].
-    pub fn push_status(&self) -> Option<PushStatus> {
-        if self.text.ends_with(PUSH_ADVICE) {
-            Some(PushStatus::Retrying)
-        } else if self.text.contains(PUSH_LOCKED) {
-            Some(PushStatus::Locked)
-        } else {
-            [PUSH_CONFLICTS, PUSH_IMPOSSIBLE]
-                .iter()
-                .any(|words| self.text.contains(words))
-                .then_some(PushStatus::Abandoned)
-        }
-    }
-
-    /// Describes [`Self::unsaved_in_backend`] for an operator who lets the leader push the file.
-    pub fn describe_push(&self) -> Option<String> {
-        let description = self.text.strip_suffix(PUSH_ADVICE)?;
-        Some(format!(
-            "{description}The leader keeps trying to push the file, and releases the task once the backend accepts it"
-        ))
-    }
-
-    /// Like [`Self::describe_push`], while the agent that has the file does not respond. It may only be rebooting.
-    pub fn describe_absent_agent(&self, task: &str) -> Option<String> {
-        let description = self.text.strip_suffix(PUSH_ADVICE)?;
-        let agent = self.agent.as_ref()?;
-        Some(format!(
-            "{description}Bring {agent} back: it does not respond, and the leader keeps trying to fetch and push its file. \
-             Only if {agent} never returns, find the resources that run {} created, and {ORPHAN_ADVICE}. Then give up the \
-             file with `quorate state dismiss -force {task}`",
-            self.run?
-        ))
-    }
-
-    /// Returns [`Self::unsaved_in_backend`] with the advice for a lock that `command` releases. It is shown, but not stored.
-    pub fn with_lock(&self, lock: &str, command: &str) -> Option<Self> {
-        let advice = format!("{PUSH_LOCKED}: {lock}. The leader then pushes the file, and releases the task");
-        self.with_advice(&advice, command.to_owned())
-    }
-
-    /// Returns [`Self::unsaved_in_backend`] with the advice for a backend whose state has changed.
-    pub fn with_conflict(&self, task: &str) -> Option<Self> {
-        let push = self.command.strip_suffix(&format!(" && {}", dismiss_command(task)))?;
-        let advice = format!(
-            "{PUSH_CONFLICTS} no longer has the version that the apply started from. \
-             Someone may have changed the state, so compare both. Only if the apply itself wrote that version, run `{push}` on \
-             that agent. Otherwise that would undo the change: find the resources that only the file has, and {ORPHAN_ADVICE}"
-        );
-        self.with_advice(&advice, dismiss_command(task))
-    }
-
-    /// Returns [`Self::unsaved_in_backend`] with the advice for a file that the leader cannot get.
-    pub fn without_file(&self, task: &str) -> Option<Self> {
-        let program = self.command.split(' ').next()?;
-        let advice = format!(
-            "{PUSH_IMPOSSIBLE}, because the file is gone or too large, or the task has another backend. Push it \
-             with `{program} state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
-        );
-        self.with_advice(&advice, dismiss_command(task))
-    }
-
-    /// Returns [`Self::unsaved_in_backend`] with the advice for a task that was deleted or renamed, which has no run that
-    /// could push the file.
-    #[must_use]
-    pub fn for_removed_task(&self, task: &str) -> Self {
-        let Some(description) = self.text.strip_suffix(PUSH_ADVICE) else { return self.clone() };
-        let text = format!(
-            "{description}The leader does not push it, because there is no task '{task}'. Fix the backend, and restore that \
-             task until the leader has pushed the file. Or push it yourself on that agent, with the task's Terraform and the \
-             backend's credentials, such as CONSUL_HTTP_TOKEN. Compare both states first, because that push undoes any later \
-             change. Without a push, the resources that only the file has would be created twice"
-        );
-        Self { text, ..self.clone() }
-    }
-
-    fn with_advice(&self, advice: &str, command: String) -> Option<Self> {
-        let text = format!("{}{advice}", self.text.strip_suffix(PUSH_ADVICE)?);
-        Some(Self { text, command, ..self.clone() })
     }
 
     /// Returns the warning that replaces this unsaved-state hold, because the file arrived too late for the next apply.

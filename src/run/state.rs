@@ -179,7 +179,7 @@ impl<R: Registers> StateHandler<R> {
         let is_alive_mode = self.mode == LeadershipMode::Alive;
         // Tasks with an external backend can have holds too.
         let hold_changes = match &call.request {
-            StateRequest::Hold(hold) => Some(vec![HoldChange::Place(hold.clone())]),
+            StateRequest::Hold(hold) => Some(vec![HoldChange::Place(hold.clone().with_push_status())]),
             StateRequest::DismissUnsaved if is_alive_mode => Some(vec![HoldChange::Dismiss]),
             StateRequest::RunExited if is_alive_mode => Some(Vec::new()),
             _ if is_alive_mode => return StateResponse::Unavailable(ALIVE_MODE_ERROR.to_owned()),

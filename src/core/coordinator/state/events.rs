@@ -272,7 +272,7 @@ impl Events {
         };
         let released = before.iter().filter(|hold| is_missing(after, hold)).cloned().map(TaskEventKind::Released);
         let is_news = |hold: &&Hold| {
-            is_missing(before, hold) || hold.push_status() == Some(PushStatus::Abandoned) && !before.contains(hold)
+            is_missing(before, hold) || hold.push_status() == Some(&PushStatus::Abandoned) && !before.contains(hold)
         };
         let placed = after.iter().filter(is_news).cloned().map(TaskEventKind::Held);
         for kind in released.chain(placed) {

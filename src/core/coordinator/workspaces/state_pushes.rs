@@ -78,7 +78,7 @@ pub(crate) fn is_active(task: &TaskName, state: &State) -> bool {
 /// Fails while the leader still tries to push one of a task's unsaved states. The next attempt is then due at
 /// once, because the caller may just have pushed the file.
 pub(crate) fn check_none_is_pending(task: &TaskName, state: &mut State) -> Result<(), ChangeError> {
-    let is_pending = |hold: &Hold| matches!(hold.push_status(), Some(PushStatus::Retrying | PushStatus::Locked));
+    let is_pending = |hold: &Hold| matches!(hold.push_status(), Some(PushStatus::Retrying { .. } | PushStatus::Locked));
     if !workspaces::stores_state_locations(state) || !state.unsaved_holds(task).iter().any(is_pending) {
         return Ok(());
     }
