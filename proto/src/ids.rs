@@ -9,6 +9,8 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::hex;
+
 /// Maximum length of a member ID, in bytes.
 pub const MEMBER_ID_MAX: usize = 63;
 
@@ -154,7 +156,7 @@ macro_rules! random_128 {
         impl fmt::Display for $name {
             /// Writes the first eight bytes in hex, which is enough to distinguish IDs in logs.
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0[..8].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                f.write_str(&hex(&self.0[..8]))
             }
         }
 
@@ -194,13 +196,13 @@ impl BlobHash {
 impl fmt::Display for BlobHash {
     /// Writes the full hash in hex, because it is also used as a file name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex(&self.0))
     }
 }
 
 impl fmt::Debug for BlobHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0[..8].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex(&self.0[..8]))
     }
 }
 

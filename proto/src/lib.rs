@@ -19,7 +19,7 @@ pub mod noise;
 pub mod renewal;
 pub mod seal;
 
-pub use hex::hex;
+pub use hex::{from_hex, hex};
 pub use identity::Identity;
 pub use ids::{BlobHash, BootNonce, ClusterId, Epoch, Generation, Instance, MemberId, Seq, WriteVersion};
 pub use network::network;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_cluster::consul_witness::{Record, Request, WitnessContents, WitnessResponse};
 use quorate_proto::message::Voter;
-use quorate_proto::{BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, WriteVersion};
+use quorate_proto::{BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, WriteVersion, from_hex, hex};
 use quorate_source::consul::{self, Client, ConsulError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -108,13 +108,13 @@ struct Member {
 
 impl WitnessJson {
     fn encode(record: &Record) -> String {
-        let member = |voter: &Voter| Member { id: voter.id.to_string(), instance: hex(voter.instance.0) };
+        let member = |voter: &Voter| Member { id: voter.id.to_string(), instance: hex(&voter.instance.0) };
         let json = Self {
             members: record.members.iter().map(member).collect(),
-            cluster: hex(record.cluster.0),
+            cluster: hex(&record.cluster.0),
             generation: record.generation.to_string(),
             epoch: record.epoch.0,
-            writer: format!("{}.{}", hex(record.writer.0.0), record.writer.1),
+            writer: format!("{}.{}", hex(&record.writer.0.0), record.writer.1),
         };
         serde_json::to_string_pretty(&json).unwrap_or_default()
     }
@@ -138,13 +138,8 @@ impl WitnessJson {
     }
 }
 
-fn hex(bytes: [u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(bytes))
-}
-
 fn unhex(text: &str) -> Result<[u8; 16], String> {
-    let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    number.map(u128::to_be_bytes).ok_or_else(|| format!("{text:?} is not 32 hex digits"))
+    from_hex(text).ok_or_else(|| format!("{text:?} is not 32 hex digits"))
 }
 
 #[cfg(test)]

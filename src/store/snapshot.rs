@@ -73,7 +73,7 @@ pub enum Source {
 impl Header {
     /// Returns the cluster ID, or `None` if it is invalid.
     pub fn cluster(&self) -> Option<ClusterId> {
-        u128::from_str_radix(&self.cluster_id, 16).ok().map(|id| ClusterId(id.to_be_bytes()))
+        quorate_proto::from_hex(&self.cluster_id).map(ClusterId)
     }
 
     /// Returns human-readable warnings about data that may be missing.

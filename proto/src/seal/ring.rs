@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::Key;
+use crate::{from_hex, hex};
 
 /// Maximum number of keys in a ring. A rotation needs two. The cost of a forged datagram grows with this number.
 pub const RING_MAX: usize = 8;
@@ -30,7 +31,7 @@ impl Fingerprint {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex(&self.0))
     }
 }
 
@@ -43,10 +44,7 @@ impl FromStr for Fingerprint {
     type Err = ParseFingerprintError;
 
     fn from_str(text: &str) -> Result<Self, ParseFingerprintError> {
-        if text.len() != 16 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(ParseFingerprintError);
-        }
-        u64::from_str_radix(text, 16).map(|number| Self(number.to_be_bytes())).map_err(|_| ParseFingerprintError)
+        from_hex(text).map(Self).ok_or(ParseFingerprintError)
     }
 }
 

@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::hex;
 
@@ -125,20 +126,7 @@ pub fn fuzz_token(bytes: &[u8]) -> bool {
 
 /// Parses 64 lowercase hex digits.
 fn parse_hex(text: &str) -> Option<[u8; 32]> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let mut bytes = [0; 32];
-    let text = text.as_bytes();
-    if text.len() != 64 {
-        return None;
-    }
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? * 16 + digit(pair[1])?;
-    }
-    Some(bytes)
+    HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

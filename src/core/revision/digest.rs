@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use quorate_proto::hex;
+use quorate_proto::{from_hex, hex};
 use serde::{Deserialize, Serialize};
 
 /// The hash of a part of a revision.
@@ -49,15 +49,7 @@ pub struct ParseHashError {
 }
 
 fn parse<const N: usize>(text: &str) -> Result<[u8; N], ParseHashError> {
-    let invalid = || ParseHashError { digits: 2 * N };
-    if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(invalid());
-    }
-    let mut bytes = [0; N];
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid())?;
-    }
-    Ok(bytes)
+    from_hex(text).ok_or(ParseHashError { digits: 2 * N })
 }
 
 impl From<Digest> for String {

@@ -245,7 +245,7 @@ fn format_value(verb: char, value: &Value, precision: Option<usize>) -> Option<S
         ('q', None) => go_quoted(&text),
         ('d', None) => text.parse::<i64>().ok()?.to_string(),
         ('f', _) => format!("{:.*}", precision.unwrap_or(6), text.parse::<f64>().ok()?),
-        ('x', None) if value.is_string() => text.bytes().fold(String::new(), |hex, byte| hex + &format!("{byte:02x}")),
+        ('x', None) if value.is_string() => quorate_proto::hex(text.as_bytes()),
         ('x', None) => format!("{:x}", value.as_u64()?),
         _ => return None,
     })
