@@ -4,6 +4,8 @@ use std::ffi::OsStr;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use crate::text_file;
+
 /// What to add to the error of a command for which [`has_crlf`] is true.
 pub const CRLF_ADVICE: &str = "the script has CRLF line endings, which cause errors: save it with LF";
 
@@ -25,9 +27,7 @@ pub fn has_crlf(argv: &[impl AsRef<OsStr>], path: &OsStr) -> bool {
     let has_directory = program.as_os_str().as_encoded_bytes().contains(&b'/');
     let directories = if has_directory { vec![PathBuf::new()] } else { std::env::split_paths(path).collect() };
     let Some(script) = directories.iter().find_map(|directory| head(&directory.join(program))) else { return false };
-    let Some((interpreter, body)) =
-        script.trim_start_matches('\u{feff}').strip_prefix("#!").and_then(|rest| rest.split_once('\n'))
-    else {
+    let Some((interpreter, body)) = script.strip_prefix("#!").and_then(|rest| rest.split_once('\n')) else {
         return false;
     };
     interpreter.ends_with('\r') || body.contains("\r\n") && interpreter.split(' ').map(Path::new).any(is_shell)
@@ -44,7 +44,7 @@ fn head(file: &Path) -> Option<String> {
     }
     let mut head = Vec::new();
     std::fs::File::open(file).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
-    (!head.contains(&0)).then(|| String::from_utf8_lossy(&head).into_owned())
+    (!head.contains(&0)).then(|| text_file::decode_lossy(&head).into_owned())
 }
 
 #[cfg(test)]

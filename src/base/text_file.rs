@@ -4,10 +4,13 @@
 //! endings are preserved. Other encodings are rejected, because guessing could change a value. Errors never contain
 //! file contents.
 
+use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+use encoding_rs::UTF_8;
 
 use crate::secret::{SecretString, looks_like_secret};
 
@@ -29,17 +32,9 @@ pub enum ReadError {
     /// The file exceeds this size in bytes.
     #[error("is larger than {}", size(*.0))]
     TooLarge(u64),
-    /// The file has this unsupported encoding.
-    #[error("is {0}: save it as UTF-8")]
-    Encoding(&'static str),
-    /// The file contains invalid UTF-8.
-    #[error("is not UTF-8 in line {line}: if it is text in Latin-1, Windows-1252 or the like, save it as UTF-8")]
-    NotUtf8 {
-        /// The 1-based line of the first invalid byte.
-        line: usize,
-        /// The offset of the first invalid byte.
-        byte: usize,
-    },
+    /// The file is binary, damaged, or in an unsupported encoding.
+    #[error("is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark")]
+    NotText,
 }
 
 impl ReadError {
@@ -57,7 +52,7 @@ impl ReadError {
 
 /// Reads a regular file of at most `bytes_max` bytes. Rejects pipes, so it never blocks on another process.
 pub fn read(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
-    decode(read_bytes(path, bytes_max)?)
+    decode(&read_bytes(path, bytes_max)?).map(Cow::into_owned)
 }
 
 /// Reads a regular file without decoding it, for files that may also contain binary data.
@@ -81,7 +76,7 @@ pub fn read_argument(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
 
 /// Reads a stream of at most `bytes_max` bytes to its end.
 pub fn read_stream(stream: impl Read, bytes_max: u64) -> Result<String, ReadError> {
-    decode(read_limited(stream, bytes_max)?)
+    decode(&read_limited(stream, bytes_max)?).map(Cow::into_owned)
 }
 
 /// Reads a file that contains one token, and trims surrounding whitespace.
@@ -97,24 +92,15 @@ pub fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(keys).filter(|(_, key)| !key.is_empty())
 }
 
-/// Decodes a file's contents.
-pub fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
-    let mut text = match bytes.as_slice() {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(ReadError::Encoding("UTF-32")),
-        [0xff, 0xfe, units @ ..] => decode_utf16(units, u16::from_le_bytes)?,
-        [0xfe, 0xff, units @ ..] => decode_utf16(units, u16::from_be_bytes)?,
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => {
-            return Err(ReadError::Encoding("UTF-16 without a byte order mark"));
-        }
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            ReadError::NotUtf8 { line: valid.split(|byte| *byte == b'\n').count(), byte: valid.len() }
-        })?,
-    };
-    // A tool that does not recognize the BOM keeps it and prepends another.
-    let bom_len = text.len() - text.trim_start_matches('\u{feff}').len();
-    text.drain(..bom_len);
-    Ok(text)
+/// Decodes a file's contents. A NUL is an error, because UTF-16 without a BOM and UTF-32 can otherwise be valid input.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ReadError> {
+    let (text, _, has_errors) = UTF_8.decode(bytes);
+    if has_errors || text.contains('\0') { Err(ReadError::NotText) } else { Ok(text) }
+}
+
+/// Decodes a file's contents and replaces invalid bytes, for files whose comments may have any encoding.
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
 /// Formats a path for a message. Redacts it if it looks like the secret itself instead of a path.
@@ -136,12 +122,6 @@ fn read_limited(stream: impl Read, bytes_max: u64) -> Result<Vec<u8>, ReadError>
     if bytes.len() as u64 > bytes_max { Err(ReadError::TooLarge(bytes_max)) } else { Ok(bytes) }
 }
 
-fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> Result<String, ReadError> {
-    let (pairs, remainder) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| remainder.is_empty()).ok_or(ReadError::Encoding("damaged UTF-16"))
-}
-
 fn size(bytes: u64) -> String {
     match bytes.trailing_zeros() {
         20.. => format!("{} MiB", bytes >> 20),
@@ -161,35 +141,35 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+           #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-        #[test]
-        fn all_supported_encodings_decode_to_the_same_text(text in "[a-z =\"\r\né€😀]{0,40}") {
-            let marked = format!("\u{feff}{text}");
-            for bytes in [
-                text.clone().into_bytes(),
-                marked.clone().into_bytes(),
-                format!("\u{feff}{marked}").into_bytes(),
-                utf16_of(&marked, u16::to_le_bytes),
-                utf16_of(&marked, u16::to_be_bytes),
-            ] {
-                prop_assert_eq!(&decode(bytes).unwrap(), &text);
-            }
-        }
-    }
+           #[test]
+           fn all_supported_encodings_decode_to_the_same_text(text in "[a-z =\"\r\né€😀]{0,40}") {
+               let marked = format!("\u{feff}{text}");
+               for bytes in [
+                   text.clone().into_bytes(),
+                   marked.clone().into_bytes(),
+                   utf16_of(&marked, u16::to_le_bytes),
+                   utf16_of(&marked, u16::to_be_bytes),
+               ] {
+                   prop_assert_eq!(&*decode(&bytes).unwrap(), &text);
+    prop_assert_eq!(&*decode_lossy(&bytes), &text);
+               }
+           }
+       }
 
     #[test]
-    fn errors_identify_unsupported_encodings() {
-        for (bytes, named) in [
-            (utf16_of("port", u16::to_le_bytes), "is UTF-16 without a byte order mark"),
-            (utf16_of("port", u16::to_be_bytes), "is UTF-16 without a byte order mark"),
-            (b"\xff\xfea\0b".to_vec(), "is damaged UTF-16"),
-            (b"\xff\xfe\x00\xd8".to_vec(), "is damaged UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0".to_vec(), "is UTF-32"),
-            (b"a\ncaf\xe9\n".to_vec(), "is not UTF-8 in line 2"),
+    fn other_encodings_and_binary_data_are_rejected() {
+        for (name, bytes) in [
+            ("UTF-16LE without a BOM", &b"a\0b\0"[..]),
+            ("UTF-16BE without a BOM", b"\0a\0b"),
+            ("truncated UTF-16", b"\xff\xfea\0b"),
+            ("an unpaired surrogate", b"\xff\xfe\x00\xd8"),
+            ("UTF-32", b"\xff\xfe\0\0a\0\0\0"),
+            ("Latin-1", b"a\ncaf\xe9\n"),
+            ("a NUL", b"port = 1\n\0"),
         ] {
-            let said = decode(bytes).unwrap_err().to_string();
-            assert!(said.starts_with(named), "{said}");
+            assert!(matches!(decode(bytes), Err(ReadError::NotText)), "{name}");
         }
     }
 

@@ -30,7 +30,10 @@ impl Token {
     pub(super) fn find(file: Option<&Path>, env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, TokenError> {
         let (secret, origin) = match (file, env("QUORATE_TOKEN"), env("QUORATE_TOKEN_FILE")) {
             (Some(path), ..) => (read(path)?, format!("-token-file {}", path.display())),
-            (None, Some(text), _) => (text.trim_start_matches('\u{feff}').trim().into(), "QUORATE_TOKEN".to_owned()),
+            // `QUORATE_TOKEN=$(cat FILE)` includes the byte order mark of the file.
+            (None, Some(text), _) => {
+                (text_file::decode_lossy(text.as_bytes()).trim().into(), "QUORATE_TOKEN".to_owned())
+            }
             (None, None, Some(path)) => (read(Path::new(&path))?, format!("QUORATE_TOKEN_FILE, which is {path}")),
             (None, None, None) => return Ok(None),
         };
@@ -66,7 +69,7 @@ mod tests {
         let one = file("one", &format!("{}\n", token(1)));
         let two = file("two", &token(2));
         let both = |name: &str| match name {
-            "QUORATE_TOKEN" => Some(token(3)),
+            "QUORATE_TOKEN" => Some(format!("\u{feff}{}\r", token(3))),
             _ => Some(two.display().to_string()),
         };
         let of_file = Token::find(Some(&one), &both).unwrap().unwrap();

@@ -37,7 +37,7 @@ const DEPTH_MAX: usize = 64;
 /// Input that CTS accepts has the same meaning as in CTS. Only other input is parsed with [`ParseMode::Lenient`].
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
     // CTS accepts JSON regardless of the file name.
-    if file.text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {
+    if file.text.trim_start().starts_with('{') {
         return super::json::parse(file);
     }
     let parse_with = |mode| {
@@ -250,7 +250,7 @@ mod tests {
     fn hcl1_syntax_quirks_are_parsed() {
         assert_eq!(json("e { \"K E\" = \"v\" }"), r#"{"e":{"K E":"v"}}"#);
         assert_eq!(json("e {a = 1, b = true,\n c = 0x10 d = 010}"), r#"{"e":{"a":1,"b":true,"c":16,"d":8}}"#);
-        assert_eq!(json("\u{feff}a = -1.5e3 # c\n// c\n/* c */"), r#"{"a":-1500.0}"#);
+        assert_eq!(json("a = -1.5e3 # c\n// c\n/* c */"), r#"{"a":-1500.0}"#);
         assert_eq!(json(r#"a = "${x("y")} \"\u00fc\x41\101""#), r#"{"a":"${x(\"y\")} \"üAA"}"#);
         assert_eq!(json(r#"a = "{{ env \"X\" }} ${""#), r#"{"a":"{{ env \"X\" }} ${"}"#);
         assert_eq!(json("a = <<EOF\n x\ny\nEOF\nb = 1"), r#"{"a":" x\ny\n","b":1}"#);

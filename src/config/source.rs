@@ -164,10 +164,6 @@ fn read_diagnostic(path: &Path, error: ReadError) -> Diagnostic {
     match error {
         ReadError::Io(error) => read_error(path, &error),
         ReadError::TooLarge(bytes) => read_error(path, &format!("larger than {} MiB", bytes >> 20)),
-        ReadError::NotUtf8 { line, byte } => {
-            Diagnostic::error(format!("{} is not a text file: byte {byte} is not UTF-8", text_file::name(path)))
-                .help(format!("see line {line}; if it is text in Latin-1, Windows-1252 or the like, save it as UTF-8"))
-        }
         error => Diagnostic::error(format!("{} {error}", text_file::name(path))),
     }
 }

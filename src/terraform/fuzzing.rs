@@ -12,7 +12,7 @@ use super::{literal, template};
 
 /// Parses a variable file in any encoding, and checks that each constant round-trips through a generated file.
 pub fn variable_file(bytes: &[u8]) -> bool {
-    let Ok(text) = text_file::decode(bytes.to_vec()) else { return false };
+    let Ok(text) = text_file::decode(bytes) else { return false };
     let Ok(items) = reader::parse_file(&text) else { return false };
     for item in items {
         let Content::Attribute(expression) = item.content else { continue };

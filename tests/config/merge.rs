@@ -178,9 +178,12 @@ fn an_invalid_or_unreadable_path_is_reported() {
     assert_eq!(first("dir.hcl"), "dir.hcl/x.hcl:2:1: error: unknown key `prt` at the top level");
 
     fs::write(at("binary.hcl"), b"\x7fELF\x02\x01\x01\0\0\0\xff").unwrap();
-    assert_eq!(first("binary.hcl"), "error: binary.hcl is not a text file: byte 10 is not UTF-8");
+    assert_eq!(
+        first("binary.hcl"),
+        "error: binary.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+    );
     fs::write(at("zeros.hcl"), [0; 100]).unwrap();
-    assert!(first("zeros.hcl").starts_with("zeros.hcl:1:1: error: "), "{}", first("zeros.hcl"));
+    assert!(first("zeros.hcl").starts_with("error: zeros.hcl is not UTF-8 text"), "{}", first("zeros.hcl"));
     fs::write(at("large.hcl"), vec![b' '; (4 << 20) + 1]).unwrap();
     assert_eq!(first("large.hcl"), "error: failed to read large.hcl: larger than 4 MiB");
 }

@@ -94,7 +94,10 @@ fn common_file_encodings_are_supported() {
     }
     let unmarked: Vec<u8> = config.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let report = load(&[("a.hcl", &unmarked)], &Overrides::default()).unwrap_err();
-    assert_eq!(report.diagnostics[0].message, "a.hcl is UTF-16 without a byte order mark: save it as UTF-8");
+    assert_eq!(
+        report.diagnostics[0].message,
+        "a.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+    );
 }
 
 #[test]

@@ -137,5 +137,8 @@ fn high_availability_without_gossip_gets_an_error_with_the_fix() {
 #[test]
 fn a_binary_file_is_reported_as_binary() {
     let report = load(&[("a.hcl", b"id = \"\xff\xfe\"")], &Overrides::default()).expect_err("refused");
-    assert_eq!(report.diagnostics[0].to_string(), "error: a.hcl is not a text file: byte 6 is not UTF-8");
+    assert_eq!(
+        report.diagnostics[0].to_string(),
+        "error: a.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+    );
 }

@@ -124,12 +124,8 @@ fn read(key: &'static str, path: &Path) -> Result<String, FileError> {
         error => FileError::new(key, path, format!("it {error}")),
     };
     let bytes = text_file::read_bytes(path, FILE_MAX).map_err(file_error)?;
-    let text = match text_file::decode(bytes.clone()) {
-        Ok(text) => text,
-        Err(error @ ReadError::Encoding(_)) if key != "ca_path" => return Err(file_error(error)),
-        // Text outside of the blocks may have any encoding, and a directory may have other files.
-        Err(_) => String::from_utf8_lossy(&bytes).into_owned(),
-    };
-    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    // Text outside of the blocks may have any encoding, and a directory may have other files.
+    let text =
+        text_file::decode_lossy(&bytes).replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
     Ok(text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join("\n"))
 }

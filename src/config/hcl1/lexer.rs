@@ -51,9 +51,9 @@ pub(super) struct Lexer<'a> {
 }
 
 impl<'a> Lexer<'a> {
-    /// Starts at the beginning of a file, after a byte order mark if there is one.
+    /// Starts at the beginning of a file.
     pub(super) fn new(file: &'a Arc<SourceFile>, mode: ParseMode) -> Self {
-        Self { file, mode, offset: if file.text.starts_with('\u{feff}') { 3 } else { 0 } }
+        Self { file, mode, offset: 0 }
     }
 
     /// Creates an error that points at `range`.

@@ -128,7 +128,7 @@ fn from_file(
         problems.add(diagnostic.help("paths are relative to the directory in which the agent is started"));
         return BTreeMap::new();
     };
-    let is_json = text.trim_start_matches('\u{feff}').trim_start().starts_with('{');
+    let is_json = text.trim_start().starts_with('{');
     let source = SourceFile::new(&file.value, text, Format::Plain);
     let mut report = |diagnostic: Diagnostic| problems.add(diagnostic.at(&file.span, "referenced here"));
     let parsed = if is_json { from_json(&source) } else { from_hcl(&source) };

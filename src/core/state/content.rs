@@ -94,9 +94,7 @@ impl StateMetadata {
 pub(super) fn check_encoding(bytes: &[u8]) -> Result<(), ContentError> {
     let reason = match bytes {
         [0xef, 0xbb, 0xbf, ..] => "it starts with a byte order mark (BOM); save it as UTF-8 without one".to_owned(),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
-            "it is UTF-16; save it as UTF-8".to_owned()
-        }
+        _ if bytes.contains(&0) => "it is UTF-16 or binary data; save it as UTF-8".to_owned(),
         _ if bytes.trim_ascii_start().starts_with(b"[") => "it is a list, not an object".to_owned(),
         _ => match std::str::from_utf8(bytes) {
             Ok(_) => return Ok(()),

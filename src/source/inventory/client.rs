@@ -124,8 +124,8 @@ impl Client {
     pub(super) async fn json<T: DeserializeOwned + Send + 'static>(&self, response: Response) -> Result<T, Failure> {
         let body = self.body(response).await?;
         let is_small = body.len() <= INLINE_BYTES_MAX;
-        let parse = move || output::text(body).and_then(|text| Ok(serde_json::from_str(&text)?));
-        let parsed = if is_small { parse() } else { blocking(|| Ok(parse())).await? };
+        let parse = move || output::text(&body).and_then(|text| Ok(serde_json::from_str(&text)?));
+        let parsed = if is_small { parse() } else { blocking(move || Ok(parse())).await? };
         parsed.map_err(|error| self.invalid_response(&error.to_string()))
     }
 

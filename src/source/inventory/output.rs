@@ -1,11 +1,12 @@
 //! Parses an inventory program's output: a JSON list of instances. Equal contents produce equal lists, regardless of
 //! order and formatting.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_base::text_file::{self, ReadError};
+use quorate_base::text_file;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Instance, PodEndpoint};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
@@ -25,8 +26,8 @@ pub(super) enum OutputError {
     Html,
     #[error("it looks like CSV, not JSON: convert each row to an object")]
     Csv,
-    #[error("it {0}")]
-    Encoding(#[from] ReadError),
+    #[error("it is not UTF-8 text: use UTF-8, or UTF-16 with a byte order mark")]
+    NotText,
     /// The JSON is invalid. The message includes the line and column.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
@@ -55,7 +56,7 @@ enum FieldError {
 }
 
 /// Reads the whole output.
-pub(super) fn parse(output: Vec<u8>) -> Result<InstanceList, OutputError> {
+pub(super) fn parse(output: &[u8]) -> Result<InstanceList, OutputError> {
     let text = text(output)?;
     let mut deserializer = serde_json::Deserializer::from_str(&text);
     let mut warning = None;
@@ -75,14 +76,8 @@ pub(super) fn parse(output: Vec<u8>) -> Result<InstanceList, OutputError> {
 }
 
 /// Decodes text that should be JSON, and detects formats that are commonly supplied by mistake.
-pub(super) fn text(bytes: Vec<u8>) -> Result<String, OutputError> {
-    // JSON starts with ASCII, which reveals the byte order of UTF-16 without a BOM.
-    let bytes = match bytes[..] {
-        [1..=0x7f, 0, ..] => [&[0xff, 0xfe], &bytes[..]].concat(),
-        [0, 1..=0x7f, ..] => [&[0xfe, 0xff], &bytes[..]].concat(),
-        _ => bytes,
-    };
-    let text = text_file::decode(bytes)?;
+pub(super) fn text(bytes: &[u8]) -> Result<Cow<'_, str>, OutputError> {
+    let text = text_file::decode(bytes).map_err(|_| OutputError::NotText)?;
     match text.trim_start().chars().next() {
         None => Err(OutputError::Empty),
         Some('<') => Err(OutputError::Html),
@@ -264,19 +259,19 @@ mod tests {
         let one = br#"[{"id":"1","name":"web","address":"fd00::a","port":80,"tags":["a","b"]},{"id":"2","name":"db","address":"x"}]"#;
         let other = br#" [{"address":"\u0078","name":"db","id":2,"port":0,"meta":null,"status":"passing","tags":[]},
             {"id":"1","name":"web","address":"FD00:0::000A","port":80.0,"tags":["b","a"],"cts_user_defined_meta":{}}] "#;
-        assert_eq!(parse(one.into()).unwrap(), parse(other.into()).unwrap());
-        assert_eq!(parse(one.into()).unwrap().instances[1].port, 80);
+        assert_eq!(parse(one).unwrap(), parse(other).unwrap());
+        assert_eq!(parse(one).unwrap().instances[1].port, 80);
     }
 
     #[test]
     fn whitespace_and_utf16_are_normalized() {
-        let plain = parse(br#"[{"id":"1","name":"web","address":"fd00::a","port":80}]"#.into()).unwrap();
+        let plain = parse(br#"[{"id":"1","name":"web","address":"fd00::a","port":80}]"#).unwrap();
         let text = r#"[{"id":"1","name":"web\r","address":" FD00::A\t","port":"80\r","status":"passing\u00a0"}]"#;
-        assert_eq!(parse(text.into()).unwrap(), plain);
-        for text in [text.to_owned(), format!("\u{feff}{text}")] {
-            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-                assert_eq!(parse(text.encode_utf16().flat_map(bytes).collect()).unwrap(), plain);
-            }
+        assert_eq!(parse(text.as_bytes()).unwrap(), plain);
+        for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect();
+            assert_eq!(parse(&utf16).unwrap(), plain);
+            assert!(parse(&utf16[2..]).unwrap_err().to_string().ends_with("UTF-16 with a byte order mark"));
         }
     }
 
@@ -300,7 +295,7 @@ mod tests {
             (second(r#""id":"c","status":"up""#), "`status` must be passing"),
             (second(r#""id":"c","prot":80"#), "the field \"prot\" is unknown"),
         ] {
-            let error = parse(output.clone().into()).unwrap_err().to_string();
+            let error = parse(output.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expected), "{output}: {error}");
         }
     }

@@ -40,7 +40,7 @@ impl Lister for Program {
 impl Program {
     async fn run(&self, environment: &dyn PollEnvironment) -> Result<InstanceList, Failure> {
         let ProgramOutput { stdout, stderr } = environment.run(&self.argv, &[]).await?;
-        blocking(move || Ok(output::parse(stdout))).await?.map_err(|error| {
+        blocking(move || Ok(output::parse(&stdout))).await?.map_err(|error| {
             let failure = Failure::new(format_args!("{} did not print a valid list", self.address()));
             failure.with_output(&environment.redact(&error.to_string())).with_output_tail(&stderr)
         })

@@ -4,6 +4,9 @@
 //! The parser finds where each expression ends and what it refers to. Only plain literals get a value. Nothing is
 //! evaluated: all other expressions are passed to Terraform verbatim.
 //!
+//! A leading byte order mark is skipped, as in HCL's grammar. Module files are not decoded like other text files,
+//! because Terraform reads them too, and rejects UTF-16.
+//!
 //! Errors never quote the input, which may be a secret.
 
 mod number;

@@ -21,7 +21,7 @@ struct Rule {
 impl IgnoreRules {
     /// Adds the rules from the ignore file in the directory `prefix`, which is empty or ends with a slash.
     pub(super) fn add(&mut self, prefix: &str, text: &str) {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let lines = text.lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (ignores, line) = line.strip_prefix('!').map_or((true, line), |tail| (false, tail));
             let line = line.strip_prefix('.').filter(|tail| tail.starts_with('/')).unwrap_or(line);

@@ -118,7 +118,7 @@ impl Tree {
     pub(super) fn read_text(&self, path: &[u8]) -> io::Result<String> {
         let mut bytes = Vec::new();
         self.open(path)?.take(TEXT_MAX).read_to_end(&mut bytes)?;
-        Ok(text_file::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
+        Ok(text_file::decode_lossy(&bytes).into_owned())
     }
 }
 

@@ -109,8 +109,8 @@ fn check_ignore_files(root: &Path, entries: &[Entry]) -> Result<(), PackError> {
         let Ok(bytes) = text_file::read_bytes(&root.join(&name), FILES_SIZE_MAX as u64) else { continue };
         let is_misread =
             |line: &str| line.contains('\0') || !line.trim_start().starts_with('#') && line.contains('\u{fffd}');
-        if String::from_utf8_lossy(&bytes).lines().any(is_misread)
-            && let Err(error) = text_file::decode(bytes)
+        if text_file::decode_lossy(&bytes).lines().any(is_misread)
+            && let Err(error) = text_file::decode(&bytes)
         {
             return Err(PackError::Unreadable(name, io::Error::other(format!("it {error}"))));
         }
@@ -141,8 +141,7 @@ fn called_modules(module: &Path) -> BTreeSet<PathBuf> {
         let files =
             Directory::open_following_symlink(&caller).and_then(|it| configuration_files(&it)).unwrap_or_default();
         for (name, content) in files.iter().filter(|(name, _)| !name.starts_with(b".")) {
-            let text = String::from_utf8_lossy(content);
-            let text = text.trim_start_matches('\u{feff}');
+            let text = &text_file::decode_lossy(content);
             let sources = if name.ends_with(b".json") { sources_in_json(text) } else { sources_in_hcl(text) };
             for source in sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../")) {
                 let callee = normalize_path(&caller.join(source));
@@ -233,7 +232,9 @@ mod tests {
     #[test]
     fn an_ignore_file_is_read_in_the_encodings_of_windows_or_refused() {
         let with = |rules: &[u8]| pack(&[("modules/edge/.terraformignore", rules), ("modules/edge/key", b"")], 0o644);
-        for rules in [&b"\xff\xfek\0e\0y\0\r\0\n\0"[..], b"\xef\xbb\xbfkey", b"# Schl\xfcssel\nkey"] {
+        for rules in
+            [&b"\xff\xfek\0e\0y\0\r\0\n\0"[..], b"\xef\xbb\xbfkey", b"# Schl\xfcssel\nkey", b"\xef\xbb\xbfkey\n# \xfc"]
+        {
             assert_eq!(with(rules).unwrap().files, [".terraformignore"]);
         }
         for rules in [&b"k\0e\0y\0"[..], b"Schl\xfcssel"] {
