@@ -1,115 +1,68 @@
 //! Parses JSON text to a tree with positions.
-//!
-//! `serde_json` checks the syntax and reports errors, but does not say where each value is. So this parser reads
-//! accepted text a second time to find the positions.
 
-use std::ops::Range;
 use std::sync::Arc;
+
+use jsonc_parser::common::{Range, Ranged as _};
+use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
 
 use super::diagnostic::Diagnostic;
 use super::span::{SourceFile, Span};
 use super::tree::{Entry, Kind, Object, Value};
 
+/// Standard JSON, without the extensions that the parser accepts by default.
+const STRICT: ParseOptions = ParseOptions {
+    allow_comments: false,
+    allow_loose_object_property_names: false,
+    allow_trailing_commas: false,
+    allow_missing_commas: false,
+    allow_single_quoted_strings: false,
+    allow_hexadecimal_numbers: false,
+    allow_unary_plus_numbers: false,
+    allow_bare_decimal_point_numbers: false,
+    allow_non_finite_numbers: false,
+    allow_extended_string_escapes: false,
+};
+
 /// Parses a whole file, which must hold one object.
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
-    // serde_json parses the whole value, so it also checks escapes and limits the nesting.
-    if let Err(error) = serde_json::from_str::<serde_json::Value>(text(file)) {
-        return Err(syntax_error(file, &error));
-    }
-    let mut parser = SpanParser { file, offset: file.text.len() - text(file).len() };
-    match parser.value(None).map(|value| value.kind) {
+    let parsed = parse_to_ast(&file.text, &CollectOptions::default(), &STRICT).map_err(|error| {
+        let message = format!("not valid JSON: {}", error.kind().to_string().to_lowercase());
+        Diagnostic::error(message).at(&span(file, error.range()), "detected here")
+    })?;
+    match parsed.value.map(|root| convert(file, root, None).kind) {
         Some(Kind::Object(object)) => Ok(object),
         _ => Err(Diagnostic::error("a JSON configuration must be one object")
-            .at(&Span::new(file, 0..1), "expected `{` here")),
+            .at(&Span::new(file, 0..0), "expected `{` here")),
     }
 }
 
-fn text(file: &SourceFile) -> &str {
-    file.text.trim_start_matches('\u{feff}')
+/// Converts a parsed value. As with an HCL block, the span of an object is its key, or else its opening brace.
+fn convert(file: &Arc<SourceFile>, value: ast::Value<'_>, key: Option<Range>) -> Value {
+    let mut range = value.range();
+    let kind = match value {
+        ast::Value::NullKeyword(_) => Kind::Null,
+        ast::Value::BooleanLit(flag) => Kind::Bool(flag.value),
+        ast::Value::NumberLit(number) => Kind::Number(number.value.to_owned()),
+        ast::Value::StringLit(text) => Kind::Text(text.value.into_owned()),
+        ast::Value::Array(list) => {
+            Kind::List(list.elements.into_iter().map(|item| convert(file, item, None)).collect())
+        }
+        ast::Value::Object(object) => {
+            range = key.unwrap_or(Range::new(range.start, range.start + 1));
+            let entries = object.properties.into_iter().map(|ast::ObjectProp { name, value }| Entry {
+                key_span: span(file, name.range()),
+                value: convert(file, value, Some(name.range())),
+                key: name.into_string(),
+                is_label: false,
+            });
+            Kind::Object(Object { entries: entries.collect() })
+        }
+    };
+    Value { span: span(file, range), kind }
 }
 
-fn syntax_error(file: &Arc<SourceFile>, error: &serde_json::Error) -> Diagnostic {
-    let bom_len = file.text.len() - text(file).len();
-    let line_start: usize = text(file).split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-    let mut start = (bom_len + line_start + error.column().saturating_sub(1)).min(file.text.len());
-    while !file.text.is_char_boundary(start) {
-        start -= 1;
-    }
-    let end = file.text.get(start..).and_then(|rest| rest.chars().next()).map_or(start, |c| start + c.len_utf8());
-    let message = error.to_string();
-    let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
-    Diagnostic::error(format!("not valid JSON: {message}")).at(&Span::new(file, start..end), "detected here")
-}
-
-struct SpanParser<'a> {
-    file: &'a Arc<SourceFile>,
-    offset: usize,
-}
-
-impl SpanParser<'_> {
-    /// Skips whitespace, commas and colons, which `serde_json` has already validated.
-    fn peek(&mut self) -> Option<char> {
-        let rest = self.file.text.get(self.offset..)?;
-        let skip = rest.find(|c: char| !(c.is_ascii_whitespace() || matches!(c, ',' | ':')))?;
-        self.offset += skip;
-        rest.get(skip..)?.chars().next()
-    }
-
-    fn value(&mut self, head: Option<Range<usize>>) -> Option<Value> {
-        let first = self.peek()?;
-        let start = self.offset;
-        let kind = match first {
-            '{' => {
-                self.offset += 1;
-                let mut object = Object::default();
-                while self.peek()? != '}' {
-                    let key_start = self.offset;
-                    let key = self.string()?;
-                    let range = key_start..self.offset;
-                    let value = self.value(Some(range.clone()))?;
-                    object.entries.push(Entry { key, key_span: Span::new(self.file, range), is_label: false, value });
-                }
-                self.offset += 1;
-                let head = head.unwrap_or(start..start + 1);
-                return Some(Value { span: Span::new(self.file, head), kind: Kind::Object(object) });
-            }
-            '[' => {
-                self.offset += 1;
-                let mut items = Vec::new();
-                while self.peek()? != ']' {
-                    items.push(self.value(None)?);
-                }
-                self.offset += 1;
-                Kind::List(items)
-            }
-            '"' => Kind::Text(self.string()?),
-            _ => {
-                let rest = self.file.text.get(start..)?;
-                let is_literal_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '+' | '.');
-                let literal = rest.get(..rest.find(|c| !is_literal_char(c)).unwrap_or(rest.len()))?;
-                self.offset += literal.len();
-                match literal {
-                    "null" => Kind::Null,
-                    "true" | "false" => Kind::Bool(literal == "true"),
-                    number => Kind::Number(number.to_owned()),
-                }
-            }
-        };
-        Some(Value { span: Span::new(self.file, start..self.offset), kind })
-    }
-
-    fn string(&mut self) -> Option<String> {
-        let rest = self.file.text.get(self.offset..)?;
-        let mut escaped = false;
-        let end = rest.char_indices().skip(1).find(|&(_, c)| {
-            let is_closing_quote = c == '"' && !escaped;
-            escaped = c == '\\' && !escaped;
-            is_closing_quote
-        })?;
-        let quoted = rest.get(..=end.0)?;
-        self.offset += quoted.len();
-        serde_json::from_str(quoted).ok()
-    }
+fn span(file: &Arc<SourceFile>, range: Range) -> Span {
+    Span::new(file, range.start..range.end)
 }
 
 #[cfg(test)]
@@ -132,13 +85,31 @@ mod tests {
     #[test]
     fn syntax_errors_report_line_and_column() {
         for (text, expected) in [
-            ("{\"a\": }", "test.json:1:7: error: not valid JSON: expected value"),
-            ("{\n\"a\" 1}", "test.json:2:5: error: not valid JSON: expected `:`"),
+            ("{\"a\": }", "test.json:1:7: error: not valid JSON: unexpected close brace"),
+            (
+                "{\n\"a\" 1}",
+                "test.json:2:5: error: not valid JSON: expected colon after the string or word in object property",
+            ),
             ("[1]", "test.json:1:1: error: a JSON configuration must be one object"),
-            ("{\"a\": \"\\ud800\"}", "test.json:1:14: error: not valid JSON: unexpected end of hex escape"),
+            ("", "test.json:1:1: error: a JSON configuration must be one object"),
+            ("{\"é\": 1,}", "test.json:1:8: error: not valid JSON: trailing commas are not allowed"),
         ] {
             assert_eq!(tree(text).expect_err("refused").to_string(), expected);
         }
         assert!(tree(&"[".repeat(100_000)).is_err());
+    }
+
+    #[test]
+    fn extensions_of_json_are_rejected() {
+        let scalars = ["01", "0x1", "+1", ".5", "1.", "NaN", "'a'", "a", r#""\x41""#, r#""\ud800""#, "\"a\nb\""];
+        for value in scalars.into_iter().chain(["[1,]", "[1 2]", "{a: 1}", "{1: 1}", "/* a */ 1", "1} {"]) {
+            assert!(tree(&format!("{{\"a\": {value}}}")).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn the_deepest_accepted_value_fits_the_stack() {
+        let object = tree(&format!("{}1{}", "{\"a\":".repeat(512), "}".repeat(512))).expect("good");
+        assert!(object.entries[0].value.to_json().is_object());
     }
 }
