@@ -26,7 +26,6 @@ pub(super) mod keyring;
 pub(super) mod manual;
 pub(super) mod members;
 pub(super) mod patch;
-pub(super) mod path;
 pub(super) mod pause;
 pub(super) mod peers;
 pub(super) mod programs;

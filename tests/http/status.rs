@@ -225,6 +225,7 @@ fn bad_task_status_requests_are_refused() {
         assert_eq!(answer.status, 400, "{path}");
         assert_eq!(answer.json().as_object().unwrap().len(), 1, "shape without request id");
     }
+    assert_eq!(agent.get("/v1/status/tasks/%zz").status, 404, "an invalid escape is part of the name");
     let answer = agent.get("/v1/status/tasks/nope");
     assert_eq!(answer.status, 404);
     assert_eq!(

@@ -2,12 +2,12 @@
 
 use actix_web::http::header::HeaderMap;
 use chrono::{DateTime, Utc};
+use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
 use quorate_core::access::ScopedRoles;
 use quorate_core::task::TaskName;
 
 use super::error::{ApiError, ApiResult, ErrorFormat};
-use super::path::percent_decode;
 use super::query::{flag, values};
 use crate::ApiContext;
 
@@ -31,9 +31,8 @@ pub(crate) struct Call<'a> {
 impl Call<'_> {
     /// Returns the task name from the path.
     pub(crate) fn task(&self) -> ApiResult<TaskName> {
-        let name =
-            percent_decode(self.path_param).filter(|name| !name.contains('/')).map(|name| TaskName::from(&*name));
-        name.ok_or_else(|| {
+        let name = percent_decode_str(self.path_param).decode_utf8().ok().filter(|name| !name.contains('/'));
+        name.map(|name| TaskName::from(&*name)).ok_or_else(|| {
             ApiError::invalid(format!("unsupported path '{}': a task name cannot contain '/'", self.path))
         })
     }

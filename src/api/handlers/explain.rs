@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
+use percent_encoding::percent_decode_str;
 use quorate_agent::handle::Request;
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::access::{Role, check_pattern};
@@ -16,7 +17,6 @@ use quorate_report::error_summary;
 use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::path::percent_decode;
 use super::query::values;
 use super::time::rfc3339_nanos;
 use super::{runs, wait};
@@ -28,7 +28,8 @@ use crate::bodies::{
 const MATCHES_MAX: usize = 200;
 
 pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let name = InstanceName::parse(&percent_decode(call.path_param).unwrap_or_default()).map_err(ApiError::invalid)?;
+    let name = percent_decode_str(call.path_param).decode_utf8().unwrap_or_default();
+    let name = InstanceName::parse(&name).map_err(ApiError::invalid)?;
     if !call.flag("explain")? {
         return wait::locate(context, call, name).await;
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
+use percent_encoding::percent_decode_str;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Instance, InventoryQuery, Query, Selector};
 use quorate_source::inventory::{Inventory, Listing, closest_match};
@@ -11,7 +12,6 @@ use serde_json::{Map, Value, json};
 
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::path::percent_decode;
 use super::time::rfc3339;
 use crate::bodies::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 
@@ -77,7 +77,8 @@ pub(super) fn unmatched_names(task: &str, context: &LeaderContext<'_>) -> Vec<Un
 }
 
 fn find(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<(String, Arc<Inventory>)> {
-    let (name, sources) = (percent_decode(call.path_param).unwrap_or_default().into_owned(), &context.handle.sources);
+    let name = percent_decode_str(call.path_param).decode_utf8().unwrap_or_default().into_owned();
+    let sources = &context.handle.sources;
     let Some(inventory) = sources.inventory(&name) else {
         let configured_names = sources.inventory_names().join(", ");
         let configured_names = if configured_names.is_empty() { "none" } else { &configured_names };

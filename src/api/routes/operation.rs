@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{ApiRequest, RunMode};
 use quorate_core::access::{RequiredPermission, Role, Scope};
 
 use super::TABLE;
 use super::route::{Audit, BY_METHOD, Handler, Inspection, Permission, Route, handler};
 use crate::handlers::call::Call;
-use crate::handlers::path::percent_decode;
 use crate::handlers::query::values;
 use crate::handlers::{patch, refusal};
 use crate::limits;
@@ -97,7 +97,7 @@ impl Operation {
             Permission::Task(role) => {
                 let raw = if self.route.matches_any_method() { self.first_segment() } else { &self.path_param };
                 // An empty or invalid name matches no task, so it requires a role for all tasks.
-                let name = percent_decode(raw).filter(|name| !name.is_empty());
+                let name = percent_decode_str(raw).decode_utf8().ok().filter(|name| !name.is_empty());
                 RequiredPermission::new(role, name.map_or(Scope::Global, |name| Scope::Task(name.into_owned())))
             }
             Permission::AllTasks(role) => RequiredPermission::new(role, Scope::Global),

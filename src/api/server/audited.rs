@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnownTasks, Message, RunMode};
 use quorate_base::clock;
 use quorate_core::access::Identity;
@@ -16,7 +17,6 @@ use serde_json::{Value, json as object};
 use crate::bodies::AUDIT_REJECTION;
 use crate::handlers::call::Call;
 use crate::handlers::error::{ErrorFormat, error, message};
-use crate::handlers::path::percent_decode;
 use crate::handlers::query::{flag, values};
 use crate::handlers::{executors, manual, members, patch, pause, state_move};
 use crate::routes::{Audit, Details, Operation};
@@ -80,9 +80,7 @@ impl PendingAuditLine {
             method: http.method().as_str().to_owned(),
             path: operation.route.label.to_owned(),
             action: action.to_owned(),
-            task: operation
-                .task()
-                .map(|raw| percent_decode(raw).map_or_else(|| raw.to_owned(), std::borrow::Cow::into_owned)),
+            task: operation.task().map(|raw| percent_decode_str(raw).decode_utf8().unwrap_or(raw.into()).into_owned()),
             token: operation.token().map(str::to_owned),
             key: None,
             flags,

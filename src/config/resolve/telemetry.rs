@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use quorate_base::credential::{Credential, is_single_line};
 use quorate_report::telemetry::{Settings, TIMEOUT};
 
@@ -154,24 +155,10 @@ fn timeout(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Dia
 fn parse_pairs(text: &str) -> Vec<(String, String)> {
     let pair = |part: &str| {
         let (key, value) = part.split_once('=')?;
-        Some((key.trim().to_owned(), percent_decode(value.trim()))).filter(|(key, _)| !key.is_empty())
+        let value = percent_decode_str(value.trim()).decode_utf8_lossy();
+        Some((key.trim().to_owned(), value.into_owned())).filter(|(key, _)| !key.is_empty())
     };
     text.split(',').filter_map(pair).collect()
-}
-
-fn percent_decode(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    while let [first, tail @ ..] = rest {
-        let hex = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        if let Some(byte) = tail.get(..2).filter(|_| *first == b'%').and_then(hex) {
-            bytes.push(byte);
-            rest = &tail[2..];
-        } else {
-            bytes.push(*first);
-            rest = tail;
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
