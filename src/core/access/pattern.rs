@@ -33,29 +33,7 @@ pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
 
 /// Whether `pattern` matches all of `text`. Takes at most (pattern length) x (text length) steps.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
-    let (mut p, mut t) = (0, 0);
-    // The position of the last star, and how far it has consumed the text.
-    let mut star: Option<(usize, usize)> = None;
-    while t < text.len() {
-        match pattern.get(p) {
-            Some('*') => {
-                star = Some((p, t));
-                p += 1;
-            }
-            Some(c) if *c == '?' || *c == text[t] => {
-                p += 1;
-                t += 1;
-            }
-            _ => {
-                let Some((star_index, consumed)) = star else { return false };
-                star = Some((star_index, consumed + 1));
-                p = star_index + 1;
-                t = consumed + 1;
-            }
-        }
-    }
-    pattern[p..].iter().all(|c| *c == '*')
+    wildmatch::WildMatch::new(pattern).matches(text)
 }
 
 #[cfg(test)]
@@ -70,6 +48,8 @@ mod tests {
             ("web", &["web"], &["web1", "we"]),
             ("w?b", &["web", "wüb"], &["wb", "weeb"]),
             ("*-prod", &["a-prod", "-prod", "a-prod-prod"], &["prod", "a-prod2"]),
+            ("**?", &["a", "*", "ab"], &[""]),
+            ("a\\*[b]", &["a\\[b]", "a\\x[b]"], &["a*[b]", "a\\b"]),
             ("a*b*c", &["abc", "aXbYc", "abbcc"], &["ab", "acb"]),
             ("*.ops.example", &["a.ops.example"], &["a.ops.example.evil", "aXopsXexample"]),
         ] {
