@@ -97,6 +97,8 @@ async fn only_a_successful_response_means_nothing_to_commit() {
         (BUSY, "(code 13): a commit is in progress"),
         ("<response status='error' code='13'/>", "(code 13): no message"),
         ("<response status='success' code='16'><msg>Unauthorized</msg></response>", "(code 16): Unauthorized"),
+        ("\n<?xml version='1.0'?>\n<response status='error'><msg>\n caf&#233;\n</msg></response>", "request: café"),
+        ("<response status='success'><result><job>7", "200 OK without an XML API response"),
         ("<html>Log in</html>", "200 OK without an XML API response"),
     ] {
         let error = Device::start(&[response; 5]).commit().await.unwrap_err();

@@ -1,55 +1,35 @@
 //! Reads the few values that a commit needs from the responses of the PAN-OS XML API.
 
-use regex::Regex;
+use roxmltree::{Document, Node};
 
-/// The entities that XML predefines. `&amp;` is last, so that its result is not decoded again.
-const ENTITIES: [(&str, &str); 5] = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
-
-/// An XML API response.
+/// An XML API response. Malformed XML has no values.
 pub(super) struct XmlResponse(pub(super) String);
 
 impl XmlResponse {
     /// An attribute of `<response ..>`.
     pub(super) fn attribute(&self, name: &str) -> Option<String> {
-        let head = self.0.split_once("<response")?.1.split_once('>')?.0;
-        first_capture(&format!("\\b{name}\\s*=\\s*[\"']([^\"']+)[\"']"), head).map(str::to_owned)
+        let document = Document::parse(self.0.trim()).ok()?;
+        let response = document.descendants().find(|node| node.has_tag_name("response"))?;
+        response.attribute(name).filter(|value| !value.is_empty()).map(str::to_owned)
     }
 
-    /// The text of the first element of this name that contains nothing but text.
+    /// The first line of text that is directly in an element of this name.
     pub(super) fn value(&self, name: &str) -> Option<String> {
-        let pattern = format!(r"(?s)<{name}>\s*(<!\[CDATA\[.*?\]\]>|[^<\s][^<]*)");
-        text_lines(first_capture(&pattern, &self.0)?).into_iter().next()
+        self.text_lines(|text| text.parent().is_some_and(|parent| parent.has_tag_name(name))).into_iter().next()
     }
 
     /// All text in the elements of this name, including nested `<line>` elements, as one line.
     pub(super) fn lines(&self, name: &str) -> String {
-        let lines = first_capture(&format!("(?s)<{name}>(.*)</{name}>"), &self.0).map(text_lines).unwrap_or_default();
+        let lines = self.text_lines(|text| text.ancestors().any(|ancestor| ancestor.has_tag_name(name)));
         if lines.is_empty() { "no message".to_owned() } else { lines.join(" | ") }
     }
-}
 
-fn first_capture<'a>(pattern: &str, text: &'a str) -> Option<&'a str> {
-    Some(Regex::new(pattern).ok()?.captures(text)?.get(1)?.as_str())
-}
-
-/// The lines of text in an XML fragment, trimmed, without the empty ones.
-fn text_lines(mut xml: &str) -> Vec<String> {
-    let mut text = String::new();
-    while !xml.is_empty() {
-        if let Some(rest) = xml.strip_prefix("<![CDATA[") {
-            let (data, rest) = rest.split_once("]]>").unwrap_or((rest, ""));
-            text.push_str(data);
-            xml = rest;
-        } else if xml.starts_with('<') {
-            text.push('\n');
-            xml = xml.split_once('>').map_or("", |(_, rest)| rest);
-        } else {
-            let (data, rest) = xml.split_at(xml.find('<').unwrap_or(xml.len()));
-            text.push_str(&ENTITIES.iter().fold(data.to_owned(), |data, (entity, plain)| data.replace(entity, plain)));
-            xml = rest;
-        }
+    /// The lines of the selected text nodes, trimmed, without the empty ones.
+    fn text_lines(&self, is_selected: impl Fn(&Node<'_, '_>) -> bool) -> Vec<String> {
+        let Ok(document) = Document::parse(self.0.trim()) else { return Vec::new() };
+        let texts = document.descendants().filter(Node::is_text).filter(is_selected).filter_map(|node| node.text());
+        texts.flat_map(str::lines).map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
-    text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
 pub(super) fn escape(text: &str) -> String {
