@@ -238,7 +238,7 @@ mod tests {
         (dir, module)
     }
 
-    fn binary(minor: u32) -> Binary {
+    fn binary(minor: u64) -> Binary {
         Binary { path: "/bin/terraform".into(), kind: Kind::Terraform, version: Version::new(1, minor, 0) }
     }
 }

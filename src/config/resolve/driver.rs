@@ -6,6 +6,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::location::TASK_PLACEHOLDER;
+use quorate_terraform::version::{VERSION_MIN, Version};
 use quorate_terraform::{Backend, RequiredProvider, Settings};
 use serde_json::{Map, Value as Json};
 
@@ -18,8 +19,6 @@ use crate::tree::{Entry, Kind};
 
 /// The backends that CTS supports, and Terraform's standard backend `http`.
 const BACKENDS: [&str; 10] = ["azurerm", "consul", "cos", "gcs", "http", "kubernetes", "local", "manta", "pg", "s3"];
-/// The oldest supported Terraform version. Unlike CTS, Quorate has no upper bound.
-const VERSION_MIN: (u32, u32, u32) = (0, 13, 0);
 
 /// Resolves the `driver` block. Providers are resolved separately.
 pub(super) fn terraform(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Settings {
@@ -105,10 +104,8 @@ fn required_providers(raw: &RawTerraformDriver) -> BTreeMap<String, RequiredProv
         .collect_map()
 }
 
-fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
-    let mut parts = version.split('.').map(|part| part.parse::<u32>().ok().filter(|_| !part.starts_with('+')));
-    let parsed = (parts.next()??, parts.next()??, parts.next()??);
-    parts.next().is_none().then_some(parsed)
+fn parse_version(version: &str) -> Option<Version> {
+    if version.contains(['v', '-', '+']) { None } else { version.parse().ok() }
 }
 
 fn check_version(version: &Spanned<String>, problems: &mut Diagnostics) {
@@ -119,7 +116,7 @@ fn check_version(version: &Spanned<String>, problems: &mut Diagnostics) {
                 .at(&version.span, "expected x.y.z")
                 .help("provide the exact Terraform version to install, for example \"1.9.8\""),
         ),
-        Some(parsed) if parsed < VERSION_MIN => problems.add(
+        Some(parsed) if parsed.release() < VERSION_MIN => problems.add(
             Diagnostic::error(format!("Terraform {text} is not supported")).at(&version.span, "supported: >= 0.13.0"),
         ),
         Some(_) => {}
@@ -141,7 +138,7 @@ fn backend(labels: &Labeled, version: Option<&Spanned<String>>, problems: &mut D
         problems.add(Diagnostic::error(message).at(&first.key_span, "not supported").help(help));
     }
     let is_before_0_14 =
-        version.and_then(|version| parse_version(&version.value)).is_some_and(|parsed| parsed < (0, 14, 0));
+        version.and_then(|version| parse_version(&version.value)).is_some_and(|parsed| !parsed.at_least(0, 14));
     if first.key == "pg" && is_before_0_14 {
         let message = "backend \"pg\" needs Terraform 0.14 or newer";
         problems.add(Diagnostic::error(message).at(&first.key_span, "not with the configured version"));
