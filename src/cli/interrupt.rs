@@ -67,9 +67,8 @@ fn install_handler() -> io::Result<()> {
 
 /// Whether SIGINT is ignored, as it is for a script's background commands.
 fn is_sigint_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (SIGINT - 1)) != 0)
+    let status = procfs::process::Process::myself().and_then(|process| process.status());
+    status.is_ok_and(|status| status.sigign & (1 << (SIGINT - 1)) != 0)
 }
 
 fn message(tasks: &BTreeSet<String>) -> String {

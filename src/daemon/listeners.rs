@@ -1,15 +1,11 @@
 //! Who listens on an address of this machine, according to the kernel.
 
-use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 
+use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, Process, all_processes};
 use quorate_api::Addr;
-
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
 
 /// A listening TCP socket.
 #[derive(Debug)]
@@ -23,41 +19,27 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Parses a row of the kernel's socket table. Returns `None` for other ports and states.
-    #[expect(clippy::host_endian_bytes, reason = "the kernel prints addresses as words in host byte order")]
-    fn parse(row: &str, wanted_port: u16) -> Option<Self> {
-        let mut columns = row.split_whitespace();
-        let (address, port) = columns.nth(1)?.split_once(':')?;
-        if u16::from_str_radix(port, 16) != Ok(wanted_port) || columns.nth(1)? != LISTEN {
-            return None;
-        }
-        let mut bytes = Vec::new();
-        for start in (0..address.len()).step_by(8) {
-            bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-        }
-        let ip = match <[u8; 4]>::try_from(bytes) {
-            Ok(bytes) => IpAddr::from(bytes),
-            Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
-        };
-        Some(Self { ip: ip.to_canonical(), user: columns.nth(3)?.parse().ok()?, inode: columns.nth(1)?.parse().ok()? })
-    }
-
     /// Only root can see an agent's file descriptors. For other callers, a socket belongs to the agent if its user
     /// opened it, and no process that they can inspect has it.
     fn belongs_to(&self, agent_pid: u32) -> bool {
-        let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let socket = PathBuf::from(format!("socket:[{}]", self.inode));
-        let has_socket = |process: &Path| entries(&process.join("fd")).flat_map(fs::read_link).any(|fd| fd == socket);
-        let agent = PathBuf::from(format!("/proc/{agent_pid}"));
-        let user = agent.metadata().map_or(rustix::process::geteuid().as_raw(), |process| process.uid());
-        has_socket(&agent) || self.user == user && !entries(Path::new("/proc")).any(|process| has_socket(&process))
+        let has_socket = |process: &Process| {
+            let mut fds = process.fd().into_iter().flatten().flatten();
+            fds.any(|fd| matches!(fd.target, FDTarget::Socket(inode) if inode == self.inode))
+        };
+        let agent = Process::new(agent_pid.cast_signed()).ok();
+        let user = agent.as_ref().and_then(|agent| agent.uid().ok()).unwrap_or(rustix::process::geteuid().as_raw());
+        agent.as_ref().is_some_and(has_socket)
+            || self.user == user && !all_processes().into_iter().flatten().flatten().any(|other| has_socket(&other))
     }
 }
 
 /// Returns the sockets that listen on a TCP port.
 pub fn on_port(port: u16) -> Vec<Listener> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    tables.iter().flat_map(|table| table.lines()).filter_map(|row| Listener::parse(row, port)).collect()
+    let sockets = [net::tcp(), net::tcp6()].into_iter().flatten().flatten();
+    sockets
+        .filter(|socket| socket.state == TcpState::Listen && socket.local_address.port() == port)
+        .map(|socket| Listener { ip: socket.local_address.ip().to_canonical(), user: socket.uid, inode: socket.inode })
+        .collect()
 }
 
 /// Whether a socket that is bound to `listener` may accept the connections to `destination`.
@@ -90,18 +72,20 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_endian = "little")]
     fn listeners_are_read_from_both_socket_tables() {
-        for (address, state, expected) in [
-            ("0100007F:216E", "0A", Some("127.0.0.1")),
-            ("00000000000000000000000001000000:216E", "0A", Some("::1")),
-            ("0000000000000000FFFF00000100007F:216E", "0A", Some("127.0.0.1")),
-            ("0100007F:216E", "06", None),
-            ("0100007F:216F", "0A", None),
-        ] {
-            let row = format!("  0: {address} 00000000:0000 {state} 00000000:00000000 00:00000000 00000000  997  0 69");
-            let found = Listener::parse(&row, 8558).map(|found| (found.ip.to_string(), found.user, found.inode));
-            assert_eq!(found, expected.map(|ip| (ip.to_owned(), 997, 69)), "{row}");
+        for (bound, expected) in [("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("::ffff:127.0.0.1", "127.0.0.1")] {
+            let Ok(socket) = std::net::TcpListener::bind((bound, 0)) else {
+                assert!(bound.contains(':'), "only IPv6 may be unavailable");
+                continue;
+            };
+            let address = socket.local_addr().unwrap();
+            let _connection = std::net::TcpStream::connect(address).unwrap();
+            let mut found = on_port(address.port());
+            found.retain(|listener| listener.ip.to_string() == expected);
+            let [listener] = &found[..] else { panic!("{bound}: {found:?}") };
+            assert_eq!(listener.user, rustix::process::geteuid().as_raw());
+            assert!(listener.belongs_to(std::process::id()));
+            assert!(!listener.belongs_to(std::os::unix::process::parent_id()));
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Counts the datagrams that the kernel dropped because the socket's queue was full, from `/proc/net/udp`.
+//!
+//! `procfs` 0.18 omits that column from its socket tables.
 
 use std::net::SocketAddr;
 

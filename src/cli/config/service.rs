@@ -2,10 +2,10 @@
 //!
 //! `config check` runs outside the unit's sandbox, and often as root, so its own access says little about the agent's.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use procfs::process::Process;
 use quorate_api::Addr;
 use quorate_daemon::start_problem::StartProblem;
 
@@ -83,10 +83,9 @@ impl Unit {
     /// Whether the service is running in its sandbox, with no edit pending. An installed unit may be unused, and
     /// systemd omits the sandbox in containers that forbid it.
     fn is_in_effect(&self) -> bool {
-        let mounts = fs::read_to_string(format!("/proc/{}/mounts", self.value("MainPID"))).unwrap_or_default();
-        let root = mounts.lines().rfind(|line| line.split(' ').nth(1) == Some("/"));
-        let options = root.and_then(|line| line.split(' ').nth(3)).unwrap_or_default();
-        options.split(',').any(|option| option == "ro") && self.value("NeedDaemonReload") == "no"
+        let mounts = self.value("MainPID").parse().ok().and_then(|pid| Process::new(pid).ok()?.mountinfo().ok());
+        let root = mounts.into_iter().flatten().rfind(|mount| mount.mount_point == Path::new("/"));
+        root.is_some_and(|root| root.mount_options.contains_key("ro")) && self.value("NeedDaemonReload") == "no"
     }
 
     /// Returns why the service cannot write or create a path, and how to fix that.

@@ -40,8 +40,13 @@ impl Collector for Process {
         let cpu_time = seconds(cpu_time.tv_sec) + f64::from(nanoseconds) / 1e9;
         out.encode_descriptor("process_cpu_seconds", "CPU time used by the process.", None, MetricType::Counter)?
             .encode_counter::<[(&str, &str); 0], f64, f64>(&cpu_time, None)?;
-        if let Some(bytes) = resident_bytes() {
-            gauge(out, "process_resident_memory_bytes", "Resident memory size", &bytes)?;
+        if let Ok(memory) = procfs::process::Process::myself().and_then(|process| process.statm()) {
+            gauge(
+                out,
+                "process_resident_memory_bytes",
+                "Resident memory size",
+                &(memory.resident * procfs::page_size()),
+            )?;
         }
         if let Ok(open_fds) = fs::read_dir("/proc/self/fd") {
             gauge(out, "process_open_fds", "Open file descriptors", &open_fds.count())?;
@@ -51,11 +56,4 @@ impl Collector for Process {
         }
         Ok(())
     }
-}
-
-/// Returns the resident memory in bytes.
-fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()?.saturating_mul(1024))
 }

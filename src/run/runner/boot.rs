@@ -19,8 +19,7 @@ pub(super) fn current() -> Option<&'static str> {
 
 /// Returns the start time of PID 1, which differs even if the kernel reuses a namespace number.
 fn init_start_time() -> Option<String> {
-    let stat = fs::read_to_string("/proc/1/stat").ok()?;
-    Some(stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.to_owned())
+    Some(procfs::process::Process::new(1).ok()?.stat().ok()?.starttime.to_string())
 }
 
 fn namespace(kind: &str) -> Option<String> {
