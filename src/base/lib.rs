@@ -1,5 +1,6 @@
 //! Utilities shared by the crates that do I/O: clocks, secrets, text files, TLS and HTTP clients.
 
+pub mod atomic_file;
 pub mod build_commit;
 pub mod clock;
 pub mod credential;

@@ -6,6 +6,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use quorate_base::atomic_file::parent_dir;
 use quorate_base::text_file::{self, ReadError};
 
 /// Opens a file or standard input.
@@ -69,22 +70,17 @@ fn resolve_symlinks(path: &Path) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Returns the parent directory of `file`.
-pub(super) fn parent_dir(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 /// Creates a file that must not exist, and that only its owner can read.
 pub(super) fn create_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
-    file.map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot create a file in {}: {error}", parent_dir(path).display()))
-    })
+    file.map_err(|error| creation_error(parent_dir(path), &error))
 }
 
 /// Creates an unlinked temporary file in `TMPDIR`.
 pub(super) fn create_temp_file() -> io::Result<File> {
-    let path = std::env::temp_dir().join(format!("quorate-{}", uuid::Uuid::new_v4()));
-    let file = create_private(&path)?;
-    fs::remove_file(&path).map(|()| file)
+    tempfile::tempfile().map_err(|error| creation_error(&std::env::temp_dir(), &error))
+}
+
+fn creation_error(dir: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot create a file in {}: {error}", dir.display()))
 }

@@ -1,11 +1,10 @@
 //! The gossip encryption keys, which protect all traffic between agents.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quorate_base::atomic_file;
 use quorate_core::keyring::{ClusterKeyring, ConfiguredKeyStatus, FirstSeen, KeyringReport, LocalKeyring};
 use quorate_proto::seal::{Key, Ring};
 use tokio::sync::watch;
@@ -119,14 +118,7 @@ fn record_first_seen(data_dir: &Path, configured_ring: &Ring, stored_keyring: Op
     let previous: FirstSeen =
         fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
     let updated = previous.after_start(configured_ring, stored_keyring);
-    let store = || -> io::Result<()> {
-        let temp_path = path.with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
-        file.write_all(&serde_json::to_vec(&updated)?)?;
-        file.sync_data()?;
-        fs::rename(temp_path, &path)?;
-        File::open(data_dir)?.sync_all()
-    };
+    let store = || atomic_file::write(&path, &serde_json::to_vec(&updated)?, 0o600);
     if updated != previous
         && let Err(error) = store()
     {

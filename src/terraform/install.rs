@@ -6,11 +6,11 @@
 
 mod signature;
 
-use std::io::{Cursor, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{Cursor, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_base::atomic_file;
 use quorate_base::http_client;
 use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
@@ -244,18 +244,10 @@ fn unpack(url: &str, archive: Vec<u8>, install_dir: &Path) -> Result<PathBuf, In
     if binary.len() as u64 > BINARY_MAX {
         return Err(content_error(format!("the binary in it is larger than {BINARY_MAX} bytes")));
     }
-    let (temp_path, path) = (install_dir.join(".terraform.new"), install_dir.join("terraform"));
+    let path = install_dir.join("terraform");
     let write_error = |reason| InstallError::Write { path: path.clone(), reason };
     std::fs::create_dir_all(install_dir).map_err(write_error)?;
-    match std::fs::remove_file(&temp_path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(write_error(error)),
-        _ => {}
-    }
-    let mut file =
-        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&temp_path).map_err(write_error)?;
-    file.write_all(&binary).and_then(|()| file.sync_all()).map_err(write_error)?;
-    drop(file);
-    std::fs::rename(&temp_path, &path).map_err(write_error)?;
+    atomic_file::write(&path, &binary, 0o755).map_err(write_error)?;
     Ok(path)
 }
 

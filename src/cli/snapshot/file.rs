@@ -1,17 +1,19 @@
 //! Reads and writes snapshot files. Writes are atomic, so the destination never holds a partial snapshot.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use quorate_base::atomic_file;
 use quorate_core::records::{REVISION_CONTENT, RUN, STATE};
 use quorate_store::snapshot::{Header, Item, ReadError, Reader};
+use tempfile::{NamedTempFile, TempPath};
 
 use super::progress::Progress;
-use crate::cli::file_argument::{self, Destination, parent_dir};
+use crate::cli::file_argument::{self, Destination};
 
 /// The chunk size for reads and writes.
 pub(super) const CHUNK_SIZE: usize = 1 << 20;
@@ -138,7 +140,7 @@ pub(super) fn verify(mut file: &File, mut on_entry: impl FnMut(String, Vec<u8>))
 pub(super) struct TempSnapshot {
     file: File,
     /// The temporary path next to the destination, or `None` if the destination is a stream.
-    path: Option<PathBuf>,
+    path: Option<TempPath>,
     destination: Destination,
 }
 
@@ -146,11 +148,11 @@ impl TempSnapshot {
     pub(super) fn create(destination: Destination) -> io::Result<Self> {
         let (file, path) = match &destination {
             Destination::File(target) => {
-                let name = target.file_name().filter(|_| !target.as_os_str().as_encoded_bytes().ends_with(b"/"));
-                let mut name = name.ok_or_else(|| io::Error::other("the path must include a file name"))?.to_owned();
-                name.push(format!(".{}.unverified", uuid::Uuid::new_v4().as_fields().0));
-                let path = target.with_file_name(name);
-                (file_argument::create_private(&path)?, Some(path))
+                if target.file_name().is_none() || target.as_os_str().as_encoded_bytes().ends_with(b"/") {
+                    return Err(io::Error::other("the path must include a file name"));
+                }
+                let (file, path) = atomic_file::create(target, 0o600)?.into_parts();
+                (file, Some(path))
             }
             Destination::Stream(stream) | Destination::Stdout(stream) => {
                 reject_terminal(stream)?;
@@ -172,21 +174,12 @@ impl TempSnapshot {
         let verified = verify(&self.file, |_, _| {})
             .map_err(|error| format!("the saved snapshot failed verification: {error}"))?;
         let result = match &mut self.destination {
-            Destination::File(target) => {
-                let rename_result = self.path.iter().try_for_each(|path| fs::rename(path, &*target));
-                rename_result.and_then(|()| File::open(parent_dir(target))?.sync_all())
-            }
+            Destination::File(target) => self
+                .path
+                .map_or(Ok(()), |path| atomic_file::persist(NamedTempFile::from_parts(self.file, path), target)),
             Destination::Stream(stream) | Destination::Stdout(stream) => io::copy(&mut self.file, stream).map(drop),
         };
         result.map(|()| verified).map_err(|error| error.to_string())
-    }
-}
-
-impl Drop for TempSnapshot {
-    fn drop(&mut self) {
-        if let Some(path) = &self.path {
-            fs::remove_file(path).ok();
-        }
     }
 }
 

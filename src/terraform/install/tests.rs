@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 
 use test_support::server::{self, Response};
@@ -24,7 +25,6 @@ async fn a_configured_version_replaces_the_existing_binary() {
     let base = serve("1.2.3", &archive("terraform"), None);
     let root = tempfile::tempdir().unwrap();
     std::fs::write(root.path().join("terraform"), "old").unwrap();
-    std::fs::write(root.path().join(".terraform.new"), "left behind").unwrap();
     install(&format!("{base}/"), Some("1.2.3"), root.path()).await.unwrap();
     assert_eq!(std::fs::read(root.path().join("terraform")).unwrap(), PROGRAM);
 }

@@ -1,11 +1,11 @@
 //! The output directory of `config init`: file names, and writes that are buffered until all files are generated.
 
-use std::fs::{self, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use quorate_base::text_file;
+use quorate_base::{atomic_file, text_file};
 use quorate_cluster::collections::Sort as _;
 
 /// The operator's directory. Every other directory belongs to a machine.
@@ -119,9 +119,5 @@ fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     // The operator may have added a token to a file and made it private.
     let mode_mask = fs::metadata(path).map_or(0o777, |old| old.permissions().mode());
     let mode = mode_mask & if is_key { 0o600 } else { 0o644 };
-    let temp_path = path.with_added_extension("unfinished");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp_path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temp_path, path)
+    atomic_file::write(path, text.as_bytes(), mode)
 }
