@@ -36,6 +36,11 @@ static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
     })
 });
 
+/// Prepends `scheme` to an address that has none. A URL parser would take the host of `host:port` for the scheme.
+pub fn with_default_scheme(address: &str, scheme: &str) -> String {
+    if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
+}
+
 /// Returns a client builder with these TLS settings and the proxies from the environment.
 pub fn builder(tls: ClientConfig) -> ClientBuilder {
     base_builder(tls).proxy(reqwest::Proxy::custom(|url| PROXIES.for_url(url).map(Proxy::connector_url)))

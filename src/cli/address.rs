@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_base::http_client::with_default_scheme;
 use quorate_core::definition::duration;
 
 use super::client_error::ClientError;
@@ -153,14 +154,10 @@ fn parse_bool(text: &str) -> Result<bool, ClientError> {
 
 /// Replaces the port in `url`. Returns `None` if the URL has no host.
 fn with_port(url: &str, port: u16) -> Option<String> {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    let authority = rest.split('/').next()?;
-    // The port follows the last colon that is not within the brackets of an IPv6 address.
-    let host = match authority.rsplit_once(':') {
-        Some((host, suffix)) if !suffix.contains(']') => host,
-        _ => authority,
-    };
-    (!host.is_empty()).then(|| format!("{scheme}://{host}:{port}"))
+    let mut url = reqwest::Url::parse(&with_default_scheme(url, "http")).ok()?;
+    url.set_port(Some(port)).ok()?;
+    url.set_path("");
+    Some(url.as_str().trim_end_matches('/').to_owned())
 }
 
 #[cfg(test)]
@@ -174,7 +171,8 @@ mod tests {
         check("https://a.example", "https://a.example:9");
         check("https://[::1]:8558/", "https://[::1]:9");
         check("[::1]", "http://[::1]:9");
-        assert_eq!(with_port("http://", 9), None);
+        check("a.example:8558/v1", "http://a.example:9");
+        assert_eq!([with_port("http://", 9), with_port("unix:///run/q.sock", 9)], [None, None]);
     }
 
     #[test]

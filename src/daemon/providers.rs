@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
+use quorate_base::http_client::with_default_scheme;
 use quorate_base::secret::without_credentials;
 use quorate_base::{clock, runtime};
 use quorate_config::{Settings, Sources};
@@ -360,8 +361,7 @@ pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
 /// Splits the user, password and `?token=` from an address. Terraform would treat them as part of the host and print
 /// them.
 fn split_credentials(address: &str) -> (String, Credentials) {
-    let url =
-        reqwest::Url::parse(&if address.contains("://") { address.to_owned() } else { format!("http://{address}") });
+    let url = reqwest::Url::parse(&with_default_scheme(address, "http"));
     let Some(url) = url.ok().filter(|_| without_credentials(address) != address) else {
         return (address.to_owned(), Credentials::default());
     };

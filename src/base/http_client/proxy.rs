@@ -34,8 +34,7 @@ impl Proxy {
     }
 
     fn parse(url: &str, variable: Option<&'static str>) -> Option<Self> {
-        let scheme = if url.contains("://") { "" } else { "http://" };
-        Some(Self { url: Url::parse(&format!("{scheme}{}", url.trim())).ok()?, variable })
+        Some(Self { url: Url::parse(&super::with_default_scheme(url.trim(), "http")).ok()?, variable })
     }
 
     /// The URL for reqwest. As in Go, a SOCKS5 proxy resolves host names itself, which reqwest calls `socks5h`.

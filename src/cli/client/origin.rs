@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use quorate_base::http_client::with_default_scheme;
 use reqwest::Url;
 
 use crate::cli::client_error::ClientError;
@@ -18,7 +19,7 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn parse(address: &str) -> Result<Self, ClientError> {
-        let display_address = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
+        let display_address = with_default_scheme(address, "http");
         if let Some(path) = display_address.strip_prefix("unix://").filter(|path| !path.is_empty()) {
             let socket = Some(PathBuf::from(path));
             return Ok(Self { base: "http://localhost".to_owned(), socket, display_address });

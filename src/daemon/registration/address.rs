@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use quorate_base::http_client::with_default_scheme;
 use quorate_config::Settings;
 use quorate_source::consul::settings::Registration;
 
@@ -60,9 +61,8 @@ impl<'a> CheckRoute<'a> {
 
     /// Returns a reason to append to the health check warning, if Consul is or may be on another machine.
     fn remote_consul_reason(&self) -> Option<String> {
-        let consul = self.consul;
-        let url = if consul.contains("://") { consul.to_owned() } else { format!("http://{consul}") };
-        let url = reqwest::Url::parse(&url).ok().filter(|url| url.scheme() != "unix")?;
+        let url =
+            reqwest::Url::parse(&with_default_scheme(self.consul, "http")).ok().filter(|url| url.scheme() != "unix")?;
         let host = url.host_str()?;
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             // Only an address of this machine can be bound. Nothing is sent.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use quorate_base::http_client::with_default_scheme;
 use quorate_base::secret::without_credentials;
 use quorate_base::tls::TlsProblem;
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
@@ -370,8 +371,7 @@ fn server_address(settings: &Settings) -> Result<ServerAddress, ConsulError> {
     }
     let text = match socket {
         Some(_) => format!("{scheme}://localhost"),
-        None if address.contains("://") => address.to_owned(),
-        None => format!("{scheme}://{address}"),
+        None => with_default_scheme(address, scheme),
     };
     let mut base = Url::parse(&text).map_err(|message| invalid_address(message.to_string()))?;
     match base.scheme() {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_base::http_client::with_default_scheme;
 use quorate_base::tls::{Inline, Pem};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -159,9 +160,8 @@ impl File {
 
     fn connection(&self, cluster: &Cluster) -> Result<Connection, Failure> {
         let ca_certs = self.pem(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
-        let scheme = if cluster.server.contains("://") { "" } else { "https://" };
         Ok(Connection {
-            address: format!("{scheme}{}", cluster.server),
+            address: with_default_scheme(&cluster.server, "https"),
             tls: Tls {
                 verify: Some(!cluster.insecure_skip_tls_verify),
                 server_name: non_empty(&cluster.tls_server_name),
