@@ -3,7 +3,7 @@
 use std::fmt;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use quorate_core::definition::address::AddressCredentials;
+use quorate_core::definition::address::{AddressCredentials, AddressParts};
 use quorate_core::definition::spec::REDACTED;
 
 /// A value is treated as a secret if its name contains one of these.
@@ -105,8 +105,8 @@ pub fn has_secret_argument(arguments: &[String]) -> bool {
         |value: &str| !value.is_empty() && !value.starts_with(['-', '/', '.', '@']) && !value.contains(['$', '`']);
     let is_secret = |word: &&str| match word.split_once("://") {
         Some((_, after_scheme)) => {
-            let user = after_scheme.split('/').next().and_then(|host| host.rsplit_once('@'));
-            let password = user.and_then(|(user, _)| user.split_once(':'));
+            let user = after_scheme.split('/').next().and_then(|authority| AddressParts::split(authority).userinfo);
+            let password = user.and_then(|user| user.split_once(':'));
             let mut parameters =
                 after_scheme.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
             password.is_some_and(|(_, it)| is_literal(it))
@@ -131,21 +131,15 @@ pub fn has_secret_argument(arguments: &[String]) -> bool {
 
 /// Strips the user, password, query and fragment from an address, for use in messages. Accepts invalid URLs.
 pub fn without_credentials(address: &str) -> String {
-    const QUERY: [char; 2] = ['?', '#'];
-    let (scheme, after_scheme) = match address.split_once("://") {
-        Some((scheme, after_scheme)) if scheme.chars().all(char::is_alphanumeric) => {
-            (&address[..scheme.len() + 3], after_scheme)
-        }
-        _ => ("", address),
-    };
-    let host = match after_scheme.rsplit_once('@').filter(|_| scheme != "unix://") {
+    let AddressParts { scheme, userinfo, location, .. } = AddressParts::split(address);
+    match userinfo {
+        // The path of a socket may contain `@`.
+        Some(_) if scheme == "unix://" => address.split(['?', '#']).next().unwrap_or_default().to_owned(),
         // The input is either a password that contains `?` or a query that contains `@`, so either side may be the
         // secret.
-        Some((before, _)) if before.contains(QUERY) => REDACTED,
-        Some((_, host)) => host,
-        None => after_scheme,
-    };
-    format!("{scheme}{}", host.split(QUERY).next().unwrap_or_default())
+        Some(userinfo) if userinfo.contains(['?', '#']) => format!("{scheme}{REDACTED}"),
+        _ => format!("{scheme}{location}"),
+    }
 }
 
 /// Returns the strings to search for when redacting an address's credentials from program output, including re-escaped

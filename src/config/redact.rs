@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use quorate_base::plain_text::is_control;
 use quorate_base::secret::{is_secret_name, looks_like_secret};
+use quorate_core::definition::address::AddressParts;
 
 use super::raw;
 use super::read::closest_match;
@@ -357,12 +358,11 @@ impl<'a> Scanner<'a> {
         // The scheme may be missing or misspelled.
         let is_address = !text.contains(' ')
             && (text.contains('@') || text.contains('/') && text.contains('?') && text.contains('='));
-        let Some(rest) = text.split_once("://").map(|(_, rest)| rest).or(is_address.then_some(text)) else { return };
-        let start = range.end - rest.len();
-        let userinfo_len = rest.rfind('@').unwrap_or(0);
-        self.redacted.hide(start..start + userinfo_len);
-        if let Some(query) = rest.find(['?', '#']) {
-            self.redacted.hide(start + query + 1..range.end);
+        if is_address || text.contains("://") {
+            let AddressParts { scheme, userinfo, query, .. } = AddressParts::split(text);
+            let start = range.start + scheme.len();
+            self.redacted.hide(start..start + userinfo.map_or(0, str::len));
+            self.redacted.hide(range.end - query.map_or(0, str::len)..range.end);
         }
     }
 
@@ -453,6 +453,8 @@ mod tests {
             r#"headers { "Authorization: hunter2" = "" }"#,
             r#"auth = "me:hunter2""#,
             r#"endpoint = "https//me:hunter2@collector""#,
+            r#"address = "me:hunter2://a@consul""#,
+            r#"address = "https://consul/?token=a@hunter2""#,
             r#"endpoint "https://me:hunter2@collector""#,
             r#"address = "https://me:hunter2@consul/?token=hunter2""#,
             "key = <<EOF\n-----BEGIN PRIVATE KEY-----\nhunter2\nEOF",

@@ -1,5 +1,7 @@
-//! Finds credentials in module source addresses, such as `git::https://user:PASSWORD@host/repo` or
-//! `?private_token=TOKEN`.
+//! Finds credentials in addresses, such as `git::https://user:PASSWORD@host/repo` or `?private_token=TOKEN`.
+//!
+//! A URL parser cannot do this, because the address may be invalid. [`AddressParts`] separates everything that could be
+//! a credential. [`AddressCredentials`] finds only the likely ones, so that a module source stays readable.
 
 use std::ops::Range;
 
@@ -37,6 +39,30 @@ pub fn redact_credentials(text: &str) -> String {
         redacted
     };
     text.split_inclusive(char::is_whitespace).map(redact_word).collect()
+}
+
+/// An address, split around everything that could be a credential, even if a password has unescaped delimiters.
+#[derive(Debug)]
+pub struct AddressParts<'a> {
+    /// The scheme with its `://`, or empty.
+    pub scheme: &'a str,
+    /// Everything between the scheme and the last `@`.
+    pub userinfo: Option<&'a str>,
+    /// The host and path. If the `@` is part of a query, this is the rest of that query.
+    pub location: &'a str,
+    /// Everything after the first `?` or `#`. It overlaps the other parts if that character precedes an `@`.
+    pub query: Option<&'a str>,
+}
+
+impl<'a> AddressParts<'a> {
+    /// Splits any text.
+    pub fn split(address: &'a str) -> Self {
+        let scheme_end = address.find("://").filter(|end| address[..*end].chars().all(char::is_alphanumeric));
+        let (scheme, rest) = address.split_at(scheme_end.map_or(0, |end| end + 3));
+        let (userinfo, host) = rest.rsplit_once('@').unzip();
+        let location = host.unwrap_or(rest).split(['?', '#']).next().unwrap_or_default();
+        Self { scheme, userinfo, location, query: rest.split_once(['?', '#']).map(|(_, query)| query) }
+    }
 }
 
 /// The byte ranges of the credentials in an address.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_api::bodies::TaskDirectoryBody;
+use quorate_core::definition::address::AddressParts;
 
 use crate::cli::output::print_stderr;
 
@@ -94,7 +95,7 @@ fn normalize_url(url: &str) -> String {
         // A password may contain unescaped delimiters, which a strict URL parser would take for the path.
         let query =
             rest.match_indices(['?', '#']).map(|(offset, _)| offset).find(|offset| rest[..*offset].contains('/'));
-        let rest = rest[..query.unwrap_or(rest.len())].rsplit('@').next().unwrap_or_default();
+        let rest = AddressParts::split(&rest[..query.unwrap_or(rest.len())]).location;
         let (host, path) = rest.split_once(if after_scheme.is_some() { '/' } else { ':' }).unwrap_or((rest, ""));
         let host = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(host, _)| host);
         format!("{host}/{}", path.trim_start_matches('/')).to_ascii_lowercase()
