@@ -1,7 +1,9 @@
 //! Sends notifications to systemd (`sd_notify(3)`): ready, reloading, stopping, a status line, and watchdog pings.
 //!
-//! Runs do not inherit the socket variables ([`VARIABLES`]), which `sd-notify` cannot remove in safe code. The liveness
-//! check itself is in [`Watchdog`].
+//! Runs do not inherit the socket variables ([`VARIABLES`]). The liveness check itself is in [`Watchdog`].
+//!
+//! The `sd-notify` crate is not used: its socket blocks while the manager's queue is full, which would stall the agent,
+//! and it takes the name of an abstract socket (`@name`) for a path.
 
 use std::ffi::OsStr;
 use std::io;

@@ -1,4 +1,7 @@
 //! Identifies the caller by its connection and by its request.
+//!
+//! User names come from `/etc/passwd` instead of `nix::unistd::User`. The lookup runs on the HTTP thread for each local
+//! connection, and libc could wait there for an unreachable LDAP server.
 
 use std::fs;
 
