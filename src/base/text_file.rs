@@ -141,22 +141,22 @@ mod tests {
     }
 
     proptest! {
-           #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-           #[test]
-           fn all_supported_encodings_decode_to_the_same_text(text in "[a-z =\"\r\né€😀]{0,40}") {
-               let marked = format!("\u{feff}{text}");
-               for bytes in [
-                   text.clone().into_bytes(),
-                   marked.clone().into_bytes(),
-                   utf16_of(&marked, u16::to_le_bytes),
-                   utf16_of(&marked, u16::to_be_bytes),
-               ] {
-                   prop_assert_eq!(&*decode(&bytes).unwrap(), &text);
-    prop_assert_eq!(&*decode_lossy(&bytes), &text);
-               }
-           }
-       }
+        #[test]
+        fn all_supported_encodings_decode_to_the_same_text(text in "[a-z =\"\r\né€😀]{0,40}") {
+            let marked = format!("\u{feff}{text}");
+            for bytes in [
+                text.clone().into_bytes(),
+                marked.clone().into_bytes(),
+                utf16_of(&marked, u16::to_le_bytes),
+                utf16_of(&marked, u16::to_be_bytes),
+            ] {
+                prop_assert_eq!(&*decode(&bytes).unwrap(), &text);
+                prop_assert_eq!(&*decode_lossy(&bytes), &text);
+            }
+        }
+    }
 
     #[test]
     fn other_encodings_and_binary_data_are_rejected() {

@@ -106,7 +106,7 @@ impl Module {
         let file = part.join("files/handler");
         match self.follower {
             Follower::Nothing => fs::remove_dir_all(second).unwrap(),
-            // This module runs from the follower's own files, so its archive would record another mode (docs/modules.md).
+            // This module runs from the follower's own files, so its archive would record another mode (docs/revisions.md).
             Follower::OtherModes if self.habit == Habit::ReadsBesideModule && self.source == Source::Directory => {
                 fs::set_permissions(part.join("main.tf"), Permissions::from_mode(0o604)).unwrap();
             }
