@@ -141,7 +141,10 @@ impl ClusterHistory {
         let end_reason = match previous {
             Some(previous) if previous == leader => "it temporarily lost its lease".to_owned(),
             Some(previous) if *previous == view.observer => format!("see the log on {previous} for the reason"),
-            Some(previous) => self.leader_reason.replace(&format!("{previous} was the previous leader; "), ""),
+            Some(previous) => match &view.last_release {
+                Some((holder, release_reason)) if holder == previous => (*release_reason).to_owned(),
+                _ => self.leader_reason.clone(),
+            },
             None => String::new(),
         };
         self.end_term(end_reason, now);

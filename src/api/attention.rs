@@ -18,17 +18,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
-use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::hold::dismiss_command;
 use quorate_core::state::StateSummary;
 
 pub use self::states::orphaned_states as states_without_task;
 pub use self::zones::needs_definitions;
-use super::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
+use super::bodies::{
+    AdviceBody, AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, ProblemBody, Subject, TaskObject,
+};
 
 /// What replaces the command of a held task's warning.
 pub const RESOLVE_HOLD_FIRST: &str =
     "Do not dismiss this warning while the task is held: that would also drop the hold";
+/// Why the tasks are unknown without a leader. The problem `no-leader` has the details.
+pub const NO_LEADER: &str = "there is no leader";
 /// The maximum number of names in a message.
 const LISTED_NAMES_MAX: usize = 8;
 
@@ -58,16 +62,9 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
             problems.extend(states::search_problems(tasks));
             problems.extend(states::removed_task_problems(tasks));
             problems.extend(tasks.tasks.iter().flat_map(tasks::problems));
-            withhold_dismissals(&mut problems, tasks);
         }
         Err(reason) => {
-            // The `no-leader` problem already reports that reason.
-            let short_reason = reason.strip_suffix(&format!(": {}", cluster.reason)).unwrap_or(reason);
-            problems.push(ProblemBody::warning(
-                AttentionKind::Tasks,
-                Subject::cluster(),
-                format!("unknown: {short_reason}"),
-            ));
+            problems.push(ProblemBody::warning(AttentionKind::Tasks, Subject::cluster(), format!("unknown: {reason}")));
         }
     }
     match states {
@@ -84,16 +81,13 @@ pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemB
     sort_and_group(problems)
 }
 
-/// Removes `state dismiss` from the warnings of held tasks. It would also drop the hold, and with it an unsaved state.
-fn withhold_dismissals(problems: &mut [ProblemBody], tasks: &ClusterTasksBody) {
-    let dismissals =
-        tasks.tasks.iter().filter(|task| task.is_held()).map(|task| dismiss_command(&task.name)).collect_set();
-    let warnings = [AttentionKind::Marked, AttentionKind::UnimportedState, AttentionKind::StateSearchDenied];
-    for problem in problems.iter_mut().filter(|problem| problem.kind.is_any(&warnings)) {
-        if problem.command.take_if(|command| dismissals.contains(command)).is_some() {
-            problem.text = format!("{}. {RESOLVE_HOLD_FIRST}", problem.text);
-        }
+/// Offers `state dismiss` for a warning, unless its task is held: that would also drop the hold, and an unsaved state.
+fn with_dismissal(warning: ProblemBody, task: &ClusterTaskBody) -> ProblemBody {
+    if !task.is_held() {
+        return warning.with_step("To dismiss this warning", dismiss_command(&task.name));
     }
+    let reason = format!("{}. {RESOLVE_HOLD_FIRST}", warning.text);
+    warning.with_advice(AdviceBody { reason, ..AdviceBody::default() })
 }
 
 /// Returns the problems that an agent can detect without querying the leader.

@@ -13,6 +13,7 @@ use quorate_proto::identity::AgentRole;
 use serde::{Deserialize, Serialize};
 
 mod access;
+mod advice;
 mod attention;
 mod deployments;
 mod enums;
@@ -52,6 +53,7 @@ use quorate_core::state::StateSummary;
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
+pub use self::advice::{AdviceBody, StepBody, StepEffect, WhenBody};
 pub use self::attention::{AttentionBody, AttentionKind, ProblemBody, Severity, Subject};
 pub use self::deployments::{
     BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
@@ -75,7 +77,9 @@ pub use self::next::NextBody;
 pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::per_service::PerServiceBody;
-pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText, RepeatOutput};
+pub use self::plans::{
+    DriftBody, DriftCorrection, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText, RepeatOutput,
+};
 pub use self::pools::StaleSourceBody;
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
@@ -420,6 +424,9 @@ pub struct SourceFaultBody {
     pub error: String,
     /// The human-readable queries.
     pub queries: Vec<String>,
+    /// The datacenters that the queries name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<String>,
     /// When the queries started failing, RFC 3339.
     pub since: String,
 }

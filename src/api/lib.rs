@@ -16,6 +16,7 @@
 //!
 //! The API sends no CORS headers, so pages from other origins cannot read responses.
 
+pub mod advice;
 pub mod attention;
 pub mod bodies;
 #[cfg(feature = "testing")]

@@ -12,6 +12,7 @@
 #[cfg(test)]
 mod tests;
 
+use quorate_core::task::next::Next;
 use quorate_core::task::report::{Activity, TaskReport};
 use quorate_core::task::{ClearsWhen, Obstacle, ObstacleKind, Trigger};
 use quorate_report::error_summary;
@@ -22,55 +23,70 @@ use crate::bodies::{StatusSummary, SummaryStatus};
 /// Returns the status of a task. `has_leader` is false if the report comes from a follower's stale copy.
 pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
     let (status, reason) = decide(task, has_leader);
+    let (reason, obstacle) = match reason {
+        Reason::Text(text) => (text.to_owned(), None),
+        Reason::Obstacle(obstacle) => (describe(obstacle, task), Some(obstacle.kind.into())),
+    };
     let error =
         task.failed_run().and_then(|run| run.error.as_deref()).or(attempt_error(task)).filter(|_| status != InSync);
     StatusSummary {
         status: status.into(),
         reason: reason.split_whitespace().collect::<Vec<_>>().join(" "),
+        obstacle,
         error: error.map(error_summary::summarize),
     }
 }
 
-fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
+/// Why a task has its status.
+enum Reason<'a> {
+    Text(&'static str),
+    Obstacle(&'a Obstacle),
+}
+
+fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, Reason<'_>) {
+    use Reason::Text;
     let is_drift_check = task.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
     let is_repeat = task.run.as_ref().is_some_and(|run| run.is_repeat) && task.out_of_sync.is_none();
     let is_running = has_leader && matches!(task.activity, Activity::Running(_)) && !is_drift_check && !is_repeat;
     if !task.enabled {
         return if is_running {
-            (Running, "the task is disabled, but a run is still in progress")
+            (Running, Text("the task is disabled, but a run is still in progress"))
         } else {
-            (Disabled, "the task does not run until it is enabled")
+            (Disabled, Text("the task does not run until it is enabled"))
         };
     }
     if !has_leader {
-        return (Blocked, "no leader is reachable");
+        return (Blocked, Text("no leader is reachable"));
     }
     if let Some(obstacle) = urgent_obstacle(task) {
-        return (classify(obstacle, task), describe(obstacle, task));
+        return (classify(obstacle, task), Reason::Obstacle(obstacle));
     }
     let has_failed = task.failed_run().is_some();
     let has_drift = task.drift.as_ref().is_some_and(|drift| drift.detected.is_some());
     match &task.out_of_sync {
-        Some(_) if has_failed && is_running => (Failing, "the last run failed, and a new run is in progress"),
-        Some(_) if has_failed => (Failing, "the last run failed, and the next run is pending"),
+        Some(_) if has_failed && is_running => (Failing, Text("the last run failed, and a new run is in progress")),
+        Some(_) if has_failed => (Failing, Text("the last run failed, and the next run is pending")),
         Some(_) if is_running && attempt_error(task).is_some() => {
-            (Failing, "an attempt failed, and a retry is in progress")
+            (Failing, Text("an attempt failed, and a retry is in progress"))
         }
-        _ if is_running => (Running, "a run is in progress"),
-        Some(behind) => (Waiting, describe(&behind.reason, task)),
+        _ if is_running => (Running, Text("a run is in progress")),
+        Some(behind) => (Waiting, Reason::Obstacle(&behind.reason)),
         None if task.events.is_empty() && task.next_run.is_some() => {
-            (Waiting, "the first scheduled run is not due yet")
+            (Waiting, Text("the first scheduled run is not due yet"))
         }
-        None if has_drift => (InSync, "no changes are pending, but resources have drifted"),
-        None if is_drift_check => (InSync, "no changes are pending, and a drift check is in progress"),
-        None if is_repeat => (InSync, "no changes are pending, and the command is running again to correct any drift"),
-        None => (InSync, "no changes are pending"),
+        None if has_drift => (InSync, Text("no changes are pending, but resources have drifted")),
+        None if is_drift_check => (InSync, Text("no changes are pending, and a drift check is in progress")),
+        None if is_repeat => {
+            (InSync, Text("no changes are pending, and the command is running again to correct any drift"))
+        }
+        None => (InSync, Text("no changes are pending")),
     }
 }
 
 /// Returns the text of the task's next step if this obstacle is its cause, and otherwise that of the obstacle.
-fn describe<'a>(obstacle: &'a Obstacle, task: &'a TaskReport) -> &'a str {
-    task.next.as_ref().filter(|next| next.cause == Some(obstacle.kind)).map_or(&obstacle.text, |next| &next.text)
+fn describe(obstacle: &Obstacle, task: &TaskReport) -> String {
+    let next = task.next.as_ref().filter(|next| next.cause == Some(obstacle.kind));
+    next.map_or_else(|| obstacle.full_text(), Next::full_text)
 }
 
 /// The first obstacle that needs attention. A failure comes last, because no retry can fix a task that is blocked.

@@ -3,7 +3,7 @@
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{
-    Explanation, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, NextBody, SearchedSource,
+    Explanation, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource, StepEffect,
 };
 use quorate_api::endpoints::GET_INSTANCE;
 use quorate_base::clock;
@@ -143,22 +143,18 @@ fn render_tasks(tasks: &[InstanceTask], now: DateTime<FixedOffset>, view: View) 
 /// Returns the reasons for a task's state, the most important first.
 fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
     let mut details: Vec<String> = task.excluded.iter().cloned().collect();
-    let mut all_advice: Vec<NextBody> =
-        task.obstacles.iter().map(|obstacle| obstacle.advice(task.next.as_ref())).collect();
-    if let Some(next) =
-        task.next.as_ref().filter(|next| next.cause.is_some() && all_advice.iter().all(|it| it.cause != next.cause))
-    {
-        all_advice.insert(0, next.clone());
-    }
+    let next = task.next.iter().filter_map(|next| Some((next.cause.as_ref()?, next.advice())));
+    let next = next.filter(|(cause, _)| task.obstacles.iter().all(|obstacle| obstacle.name != **cause));
+    let obstacles = task.obstacles.iter().map(|obstacle| (&obstacle.name, obstacle.advice(task.next.as_ref())));
     let mut commands = Vec::new();
-    for mut advice in all_advice {
-        let cause = advice.cause.as_ref().map(ToString::to_string).unwrap_or_default();
-        let label = if advice.is_retry() { "next retry at" } else { "resumes at" };
-        let when = advice.at.as_ref().map(|at| format!(" ({label} {})", time::display(at, now))).unwrap_or_default();
+    for (name, mut advice) in next.chain(obstacles) {
+        let when = advice.when.as_ref().map(|when| format!(" ({} at {})", when.label, time::display(&when.at, now)));
+        details.push(format!("{name}: {}{}", advice.reason, when.unwrap_or_default()));
         // An override affects all instances, so it is no advice about one of them.
-        advice.command.take_if(|command| command.starts_with("quorate task run "));
-        details.push(format!("{cause}: {}{when}", advice.text_beside_time()));
-        commands.extend(sync::command_line(&advice).filter(|line| !commands.contains(line)));
+        advice.steps.retain(|step| step.effect != StepEffect::Override);
+        for line in sync::step_lines(&advice) {
+            commands.extend((!commands.contains(&line)).then_some(line));
+        }
     }
     details.extend(task.error_summary.as_ref().map(|error| format!("error: {error}")));
     details.extend(commands);

@@ -261,6 +261,7 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, view: View) 
         }
         for unsaved_state in &state.errored {
             table.note(Style::Bad, &unsaved_state.text, NOTE_LINES_MAX);
+            table.lines(Style::Bad, vec![push_line(unsaved_state)]);
             for line in orphan_lines(unsaved_state) {
                 table.note(Style::Warn, &line, NOTE_LINES_MAX);
             }
@@ -299,11 +300,16 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) 
     }
     let mut text = table.render(view);
     for unsaved_state in &state.errored {
-        text.push_str(&view.paint(Style::Bad, &clean(&unsaved_state.text)));
-        text.push('\n');
+        for line in [clean(&unsaved_state.text), push_line(unsaved_state)] {
+            text.extend([view.paint(Style::Bad, &line), "\n".to_owned()]);
+        }
         text.extend(orphan_lines(unsaved_state).iter().map(|line| clean(line) + "\n"));
     }
     text
+}
+
+fn push_line(unsaved_state: &UnsavedStateSummary) -> String {
+    clean(&format!("To replace the stored state with that file, on {}: {}", unsaved_state.agent, unsaved_state.command))
 }
 
 /// One line for each resource that only this unsaved state has.

@@ -33,7 +33,7 @@ use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, Plan
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS, GET_TASK};
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
-use quorate_core::task::report::RunResult;
+use quorate_core::task::report::{EVENTS_SHOWN, RunResult};
 use quorate_report::error_summary;
 use serde_json::Value;
 
@@ -200,10 +200,8 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&task));
     }
     let (now, view) = (clock::wall().fixed_offset(), args.view.detect_single_layout());
-    // The run that corrected drift may be older than those that are shown.
-    let limit = if tasks.tasks[position].drift.is_some() { 100 } else { 5 };
     let runs = client
-        .fetch::<Runs>(GET_RUNS.with("limit", limit).with("task", name))
+        .fetch::<Runs>(GET_RUNS.with("limit", EVENTS_SHOWN).with("task", name))
         .map(|body| body.runs)
         .unwrap_or_default();
     let work_label = fetch_work_label(&client, name);
@@ -250,7 +248,7 @@ fn render_task(
 ) -> String {
     let row = Digest::with_all_obstacles(task, now);
     let mut text = render_headline(&row, view);
-    text.push_str(&render_fields(task, work_label, runs, now, view));
+    text.push_str(&render_fields(task, work_label, now, view));
     text.push_str(&render_repeat_output(task, now, view));
     text.push_str(&holds(std::slice::from_ref(task), view));
     text.extend(task.holds.iter().map(|hold| resources::render_hold(hold, view)));
@@ -273,13 +271,7 @@ fn render_headline(row: &Digest<'_>, view: View) -> String {
 }
 
 /// Renders the task's settings, revision and warnings.
-fn render_fields(
-    task: &ClusterTaskBody,
-    work_label: &str,
-    runs: &[RunBody],
-    now: DateTime<FixedOffset>,
-    view: View,
-) -> String {
+fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOffset>, view: View) -> String {
     let mut text = String::new();
     let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
     let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
@@ -321,7 +313,7 @@ fn render_fields(
         ("Warning", task.target_warnings.join("; ")),
         ("Warning", task.definition_warnings.join("; ")),
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
-        ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift::line(drift, runs, now))),
+        ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift::line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),
     ] {
         let is_detail = match name {

@@ -22,7 +22,7 @@ use quorate_report::telemetry;
 use quorate_run::runner::machine::{DEFAULT_PATH, check_command};
 use quorate_source::{consul, vault};
 use quorate_terraform::revision::{LocalModules, VariableFiles};
-use quorate_terraform::template::{self, Lookup, RunTemplates};
+use quorate_terraform::template::{self, Lookup, RenderError, RunTemplates};
 use quorate_terraform::{handler, module_syntax, module_variables, unlisted_providers, workspace};
 
 use super::exit::Exit;
@@ -106,10 +106,12 @@ pub fn start_problems(
     }
     // Every module needs the backend. An unset variable in a provider block fails only the tasks that list the block.
     let mut errors = Vec::from_iter(template_lookups.err().map(|error| error.to_string()));
-    errors.extend(template::local_errors(settings.terraform.for_tasks(&[]), env));
+    errors.extend(template::local_errors(settings.terraform.for_tasks(&[]), env).iter().map(ToString::to_string));
     let block_errors =
         template::local_errors(quorate_terraform::Settings { backend: None, ..settings.terraform.clone() }, env);
-    errors.extend(block_errors.into_iter().filter(|error| !template::is_missing_value(error)));
+    errors.extend(
+        block_errors.iter().filter(|error| !matches!(error, RenderError::MissingValue(..))).map(ToString::to_string),
+    );
     for text in errors {
         add(Err(StartProblem { text, impact: Impact::Fatal(Exit::Error) }));
     }
@@ -225,10 +227,9 @@ fn missing_secrets(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
     let env_overrides = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
     let settings =
         quorate_terraform::Settings { backend: None, ..settings.terraform.for_tasks(std::slice::from_ref(task)) };
-    template::local_errors(
-        RunTemplates { task: task.name.to_string(), settings, variables, run_env: env_overrides },
-        env,
-    )
+    let task = task.name.to_string();
+    let templates = RunTemplates { task, is_inventory: false, settings, variables, run_env: env_overrides };
+    template::local_errors(templates, env).iter().map(ToString::to_string).collect()
 }
 
 /// Rejects data from `leadership = "alive"` in the other mode. It has no voters, so no agent could ever lead.

@@ -17,8 +17,8 @@ use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
-    FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, is_missing_value,
-    lookups, render, render_local,
+    FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
+    render_local,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
@@ -243,7 +243,7 @@ pub(super) async fn render_at_startup(
     clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
     match clients.render_templates(&settings.terraform, env).await {
         // That fails only the tasks that list the block.
-        Err(error) if is_missing_value(&error.to_string()) => {}
+        Err(RenderError::MissingValue(..)) => {}
         result => drop(result?),
     }
     Ok((settings, clients))

@@ -11,6 +11,7 @@ mod tests;
 mod warnings;
 
 use quorate_base::script::CRLF_ADVICE;
+use quorate_core::task::report::{FAILED_WITH, TERMINATED, TRUNCATED};
 
 pub use self::attempts::{Attempts, same_cause};
 
@@ -46,13 +47,8 @@ const NOISE_PREFIXES: [&str; 7] =
     ["+ ", "at ", "The above exception ", "During handling of the above ", "exit status ", "make: ***", "make["];
 /// Success reports that contain one of the [`ERROR_WORDS`].
 const ZERO_COUNTS: [&str; 5] = [" 0 errors", " 0 fail", " no errors", " without errors", " failed=0"];
-/// How the error of a failed command introduces its exit status.
-const EXIT_HEADINGS: [&str; 2] = [" failed with exit code ", " failed with signal "];
 /// The start of the warnings that can follow an error in Terraform's output.
 const WARNINGS: [&str; 2] = ["\n\nWarning: ", "There are some problems with the CLI configuration:"];
-
-/// How a stored error starts if its beginning was cut off.
-const TRUNCATION_PREFIX: &str = "(the first ";
 
 const LOCAL_EXEC_TITLE: &str = "local-exec provisioner error";
 
@@ -69,7 +65,7 @@ fn summarize_attempt(error: &str) -> String {
     // Whatever Terraform had printed by then is not why it ended.
     if let Some(heading) = error.lines().next()
         && heading.starts_with("error tf-")
-        && heading.contains("': terminated by signal ")
+        && heading.split_once("': ").is_some_and(|(_, exit)| exit.starts_with(TERMINATED))
     {
         return shorten(heading);
     }
@@ -82,7 +78,7 @@ fn summarize_attempt(error: &str) -> String {
     };
     let cause = diagnostic_cause(first);
     // The omitted part may have had any number of errors.
-    let is_truncated = error.starts_with(TRUNCATION_PREFIX) && !others.is_empty();
+    let is_truncated = error.starts_with(TRUNCATED) && !others.is_empty();
     shorten(&if is_truncated { format!("{cause} (and more errors)") } else { with_error_count(&cause, others.len()) })
 }
 
@@ -106,7 +102,7 @@ pub fn without_repeats(error: &str) -> (String, usize) {
         }
     }
     let repeats = error.matches(SEPARATOR).count() - causes.len();
-    if repeats > 0 && error.starts_with(TRUNCATION_PREFIX) {
+    if repeats > 0 && error.starts_with(TRUNCATED) {
         kept[0] = "(earlier errors are only in the log)";
     }
     (kept.join(SEPARATOR), repeats)
@@ -318,10 +314,10 @@ fn has_http_error_status(line: &str) -> bool {
 
 /// Removes a heading such as `sh failed with exit code 1:`, which precedes a command's first line of output.
 fn without_exit_heading(line: &str) -> Option<String> {
-    let (before, after) = EXIT_HEADINGS.iter().find_map(|heading| line.split_once(heading))?;
+    let (before, after) = line.split_once(FAILED_WITH)?;
     let (context, _program) = before.rsplit_once(' ')?;
-    let (_status, output) = after.split_once(": ")?;
-    Some(format!("{context} {output}"))
+    let (status, output) = after.split_once(": ")?;
+    status.ends_with(|c: char| c.is_ascii_digit()).then(|| format!("{context} {output}"))
 }
 
 fn is_path_or_url(word: &str) -> bool {

@@ -72,6 +72,8 @@ pub struct SourceFault {
     pub summary: String,
     /// The queries, for display.
     pub queries: Vec<String>,
+    /// The datacenters that the queries name.
+    pub datacenters: Vec<String>,
     /// The time of the first failure.
     pub since: DateTime<Utc>,
 }

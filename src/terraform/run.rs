@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::definition::address::redact_credentials;
+use quorate_core::task::report::TERMINATED;
 use quorate_core::workspace::actions::PendingAction;
 
 use self::step_output::StepOutput;
@@ -522,13 +523,13 @@ impl Run {
             && let Some(signal) = caught_signal(output.stderr)
         {
             // The dump is in the run's log, and would push this out of a stored error.
-            return format!("error tf-{} for '{}': terminated by signal {signal}", kind.as_str(), self.task);
+            return format!("error tf-{} for '{}': {TERMINATED}{signal}", kind.as_str(), self.task);
         }
         let exit_description = match exit {
             Exit::Code(code) => format!("exit status {code}"),
             Exit::Signal(signal) => match signal_hook::low_level::signal_name(signal) {
-                Some(name) => format!("terminated by signal {signal} ({name})"),
-                None => format!("terminated by signal {signal}"),
+                Some(name) => format!("{TERMINATED}{signal} ({name})"),
+                None => format!("{TERMINATED}{signal}"),
             },
         };
         // Events that report no error show only the progress. The first line of a long output may be cut.

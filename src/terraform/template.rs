@@ -90,9 +90,12 @@ pub struct FetchError(pub String);
 /// Why templates could not be rendered. Nothing was changed. The messages never contain a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenderError {
-    /// The template is not valid, or it needs a value that does not exist.
+    /// The template is not valid.
     #[error("{0}: {1}")]
     Template(TextLocation, String),
+    /// The template needs an environment variable or a Consul key that does not exist.
+    #[error("{0}: {1}")]
+    MissingValue(TextLocation, String),
     /// Vault is not configured. The message matches CTS.
     #[error("detected dynamic configuration using Vault: missing Vault configuration")]
     NoVault,
@@ -103,14 +106,6 @@ pub enum RenderError {
     #[error("{0}: {1}: no response within {limit} seconds", limit = FETCH_TIMEOUT.as_secs())]
     TimedOut(TextLocation, Lookup),
 }
-
-/// Whether a [`RenderError`] is about an unset environment variable or a missing Consul key.
-pub fn is_missing_value(error: &str) -> bool {
-    error.ends_with(OPTIONAL_ADVICE)
-}
-
-/// How the error for a value that could have a default ends.
-const OPTIONAL_ADVICE: &str = "if it is optional";
 
 /// The result of rendering templates.
 #[derive(Debug)]
@@ -273,17 +268,17 @@ fn render_from_files<T: Templated>(
 }
 
 /// Returns the errors from templates that can be rendered without a server.
-pub fn local_errors(mut texts: impl Templated, env: &BTreeMap<String, String>) -> Vec<String> {
+pub fn local_errors(mut texts: impl Templated, env: &BTreeMap<String, String>) -> Vec<RenderError> {
     let mut errors = Vec::new();
     let visit_result = texts.visit_strings(&mut |location, text| {
         let template = (location.clone(), text.clone());
         let is_local = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
         if lookups(&template, true).is_ok_and(|required| required.keys().all(is_local)) {
-            errors.extend(render_local(&template, env).err().map(|error| error.to_string()));
+            errors.extend(render_local(&template, env).err());
         }
         Ok(())
     });
-    errors.extend(visit_result.err().map(|error| error.to_string()));
+    errors.extend(visit_result.err());
     errors
 }
 
@@ -317,7 +312,7 @@ fn evaluate_round<T: Templated>(
 ) -> Result<Round<T>, RenderError> {
     let mut rendered = texts.clone();
     let mut secrets = Vec::new();
-    let mut pending_lookups = BTreeMap::new();
+    let (mut pending_lookups, mut missing) = (BTreeMap::new(), None);
     rendered.visit_strings(&mut |location, text| {
         let Some(nodes) = parse::template(text).map_err(TemplateError)? else { return Ok(()) };
         match evaluate(&nodes, env, fetched) {
@@ -331,10 +326,14 @@ fn evaluate_round<T: Templated>(
             Err(EvalError::NeedsLookup(lookup)) => {
                 pending_lookups.entry(lookup).or_insert_with(|| location.clone());
             }
+            Err(EvalError::Missing(reason)) => {
+                missing.get_or_insert(RenderError::MissingValue(location.clone(), reason));
+            }
             Err(EvalError::Failed(reason)) => return Err(TemplateError(reason)),
         }
         Ok(())
     })?;
+    missing.map_or(Ok(()), Err)?;
     Ok(if pending_lookups.is_empty() {
         Round::Done(RenderedTemplates { texts: rendered, secrets })
     } else {

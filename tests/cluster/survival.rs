@@ -109,7 +109,7 @@ fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
     let now = chrono::Utc::now();
     tells_what_it_knew(&site, 2);
     let tasks = site[2].get("/v1/cluster/tasks").unwrap().json::<Value>();
-    assert!(tasks["tasks"][1]["activity"]["why"].as_str().unwrap().starts_with("for a leader"), "{tasks}");
+    assert!(tasks["tasks"][1]["activity"]["why"].as_str().unwrap().starts_with("there is no leader"), "{tasks}");
     // A restarted agent has seen no leader. Its response is as stale as its latest data.
     site[2].kill();
     site.start(2);

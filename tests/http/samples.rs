@@ -151,6 +151,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             grace: Duration::from_secs(1),
             timeout: Some(Duration::from_mins(10)),
             drift: (name == "db").then(|| DriftState {
+                corrected: None,
                 checked_at: moment,
                 detected: None,
                 error: Some("exit status 1".to_owned()),

@@ -82,9 +82,9 @@ fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
 fn leaderless_report(report: TaskReport, active_runs: &BTreeMap<TaskName, String>) -> TaskReport {
     let activity = match active_runs.get(&report.name) {
         Some(agent) => {
-            Activity::Waiting { reason: format!("for a leader; a run on {agent} was in progress"), until: None }
+            Activity::Waiting { reason: format!("there is no leader; a run on {agent} was in progress"), until: None }
         }
-        None if report.enabled => Activity::Waiting { reason: "for a leader".to_owned(), until: None },
+        None if report.enabled => Activity::Waiting { reason: "there is no leader".to_owned(), until: None },
         None => Activity::Idle,
     };
     TaskReport { activity, obstacles: Vec::new(), ..report }

@@ -228,9 +228,9 @@ fn group_by_message(
     error_detail: &str,
     previous: &[SourceFault],
 ) -> Vec<SourceFault> {
-    let mut queries_by_message: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut queries_by_message: BTreeMap<String, Vec<&Query>> = BTreeMap::new();
     for (query, fault) in faults {
-        queries_by_message.entry(fault.message.clone()).or_default().push(query.to_string());
+        queries_by_message.entry(fault.message.clone()).or_default().push(query);
     }
     // The message may change while the queries keep failing.
     let failing_since = |error: &str, queries: &[String]| {
@@ -239,9 +239,12 @@ fn group_by_message(
             .find(|fault| fault.error == error || fault.queries == queries)
             .map_or_else(clock::utc, |fault| fault.since)
     };
-    let to_fault = |(summary, queries): (String, Vec<String>)| {
+    let to_fault = |(summary, queries): (String, Vec<&Query>)| {
+        let datacenters = queries.iter().map(|query| query.site().datacenter).filter(|name| !name.is_empty());
+        let datacenters = Vec::from_iter(datacenters.collect_set());
+        let queries: Vec<String> = queries.iter().map(ToString::to_string).collect();
         let error = if error_detail.is_empty() { summary.clone() } else { format!("{summary}: {error_detail}") };
-        SourceFault { since: failing_since(&error, &queries), error, summary, queries }
+        SourceFault { since: failing_since(&error, &queries), error, summary, queries, datacenters }
     };
     queries_by_message.into_iter().map(to_fault).collect()
 }

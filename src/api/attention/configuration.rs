@@ -36,10 +36,13 @@ fn failed_reload(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
          `quorate config check` or the log shows the error. Correct the files, and reload",
         failed_at.format("%Y-%m-%d at %H:%M UTC")
     );
-    Some(ProblemBody {
+    let problem = ProblemBody {
         since: health.reload_failed_at.clone(),
-        command: health.config_check_command.clone(),
         ..ProblemBody::warning(AttentionKind::ReloadFailed, Subject::agent(id), text)
+    };
+    Some(match &health.config_check_command {
+        Some(command) => problem.with_step("To see the error", command),
+        None => problem,
     })
 }
 

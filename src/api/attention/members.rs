@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_core::health::ProblemKind;
-use quorate_core::task::ObstacleKind;
+use quorate_core::task::{ObstacleKind, RELOAD_COMMAND};
 
 use super::{configuration, format_names, health, vitals};
 use crate::bodies::{
@@ -71,11 +71,14 @@ fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
         return None;
     }
     let text = format!(
-        "voters that are not running lower the failure tolerance: {}. Start them, or remove them if they are gone for good",
+        "voters that are not running lower the failure tolerance: {}. Start them",
         format_names(&stopped_voters)
     );
     let commands: Vec<String> = stopped_voters.iter().map(|id| format!("quorate force-leave {id}")).collect();
-    Some(ProblemBody::warning(AttentionKind::DeadVoters, Subject::cluster(), text).with_command(commands.join(" && ")))
+    Some(
+        ProblemBody::warning(AttentionKind::DeadVoters, Subject::cluster(), text)
+            .with_step("If they are gone for good", commands.join(" && ")),
+    )
 }
 
 fn module_mismatch(
@@ -87,7 +90,7 @@ fn module_mismatch(
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let is_leader = cluster.leader.as_deref() == Some(id);
     let is_explained = |obstacle: &ObstacleBody| match obstacle.command.as_deref() {
-        Some(command) => command == "quorate reload",
+        Some(command) => command == RELOAD_COMMAND,
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };
     let mut differing_tasks = health.differing_copies.clone();
@@ -111,5 +114,6 @@ fn module_mismatch(
                        which replaces the current revision";
     // A pause refuses the deployment.
     let is_paused = tasks.iter().flat_map(|task| &task.obstacles).any(|obstacle| obstacle.name == ObstacleKind::Paused);
-    Some(ProblemBody { command: (!is_paused).then(|| format!("quorate task deploy {task}")), ..problem(explanation) })
+    let problem = problem(explanation);
+    Some(if is_paused { problem } else { problem.with_step("To deploy them", format!("quorate task deploy {task}")) })
 }

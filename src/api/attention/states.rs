@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::hold::{Reason, dismiss_command};
+use quorate_core::hold::Reason;
 use quorate_core::state::{StateSummary, UnsavedStateSummary};
 use quorate_core::workspace::IMPORT_PERMISSIONS;
 
-use super::format_names;
+use super::{format_names, with_dismissal};
 use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, Subject};
 
 pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
     for state in states {
         for unsaved in state.errored.iter().filter(|it| !is_lost_apply(&state.task, it, tasks)) {
-            let text = unsaved.text.strip_suffix(&unsaved.command).unwrap_or(&unsaved.text).trim_end();
-            let problem = ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state(&state.task), text);
-            problems.push(problem.with_command(&unsaved.command));
+            let problem =
+                ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state(&state.task), &unsaved.text);
+            let label = format!("To replace the stored state with that file, on {}", unsaved.agent);
+            problems.push(problem.with_step(label, &unsaved.command));
         }
     }
     for name in orphaned_states(states, tasks) {
@@ -26,7 +27,7 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
              module does not define"
         );
         let problem = ProblemBody::warning(AttentionKind::UnusedState, Subject::state(name), text);
-        problems.push(problem.with_command(format!("quorate state move {name} TASK")));
+        problems.push(problem.with_step("To move it", format!("quorate state move {name} TASK")));
     }
     problems
 }
@@ -36,7 +37,7 @@ pub(super) fn removed_task_problems(tasks: &ClusterTasksBody) -> impl Iterator<I
     tasks.removed_task_holds.iter().flat_map(|(name, holds)| {
         holds.iter().map(move |hold| {
             ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state(name), format!("{name}: {}", hold.text))
-                .with_command(&hold.command)
+                .with_step("After those checks", &hold.command)
         })
     })
 }
@@ -46,14 +47,13 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
     for task in &tasks.tasks {
         problems.extend(task.unimported_state_warning.iter().map(|warning| {
-            let text = format!("{}: {warning}. Otherwise, dismiss this warning", task.name);
-            ProblemBody::warning(AttentionKind::UnimportedState, Subject::state(&task.name), text)
-                .with_command(dismiss_command(&task.name))
+            let text = format!("{}: {warning}", task.name);
+            with_dismissal(ProblemBody::warning(AttentionKind::UnimportedState, Subject::state(&task.name), text), task)
         }));
     }
     let denied = tasks.tasks.iter().filter_map(|it| Some((it.name.as_str(), it.missing_state_permission.as_deref()?)));
     let (names, permissions): (Vec<&str>, Vec<&str>) = denied.unzip();
-    if let Some(first) = names.first() {
+    if let Some(first) = tasks.tasks.iter().find(|task| task.missing_state_permission.is_some()) {
         let text = format!(
             "the Consul token is missing {}, so these tasks started without any Terraform state that CTS or a single \
              agent left there: {}. {IMPORT_PERMISSIONS}. If a task has already stored a state, replace it with \
@@ -61,10 +61,10 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
             format_names(&Vec::from_iter(permissions.into_iter().collect_set())),
             format_names(&names)
         );
-        problems.push(
-            ProblemBody::warning(AttentionKind::StateSearchDenied, Subject::cluster(), text)
-                .with_command(dismiss_command(first)),
-        );
+        problems.push(with_dismissal(
+            ProblemBody::warning(AttentionKind::StateSearchDenied, Subject::cluster(), text),
+            first,
+        ));
     }
     problems
 }

@@ -4,6 +4,7 @@ use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Tag, Trigger};
 use quorate_report::error_summary;
 
+use super::with_dismissal;
 use crate::bodies::{AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
 
 /// The maximum number of resources listed for drift or a hold. `task show` lists more.
@@ -13,9 +14,10 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     let mut problems = Vec::from_iter(
         out_of_sync_problem(task).or_else(|| failure_problem(task)).or_else(|| pending_plan_problem(task)),
     );
-    let holds = task.holds.iter().map(|it| hold(task, it));
+    let is_held = problems.iter().flat_map(|it| &it.obstacle).any(|obstacle| obstacle.name == ObstacleKind::Held);
+    let holds = task.holds.iter().filter(|it| !is_held || Some(*it) != task.blocking_hold()).map(|it| hold(task, it));
     let needs_operator = |obstacle: &&ObstacleBody| {
-        let has_advice = obstacle.name == ObstacleKind::Guard || task.advice_for(obstacle).command.is_some();
+        let has_advice = obstacle.name == ObstacleKind::Guard || task.advice_for(obstacle).command().is_some();
         task.enabled
             && (obstacle.command.is_some() || task.is_accepted_shortage(obstacle))
             && has_advice
@@ -27,9 +29,9 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     for problem in holds.chain(obstacles) {
         // This may be why the task is out of sync, or an already suggested command may fix both problems.
         let is_duplicate = |existing: &ProblemBody| {
-            let text = existing.obstacle.as_ref().map_or(&existing.text, |obstacle| &obstacle.text);
-            let has_same_command = problem.command.is_some() && existing.command == problem.command;
-            text.contains(&problem.text) || problem.obstacle.is_some() && has_same_command
+            let Some(obstacle) = &problem.obstacle else { return existing.text == problem.text };
+            existing.obstacle.as_ref().is_some_and(|other| other.name == obstacle.name)
+                || problem.command.is_some() && existing.command == problem.command
         };
         if !problems.iter().any(is_duplicate) {
             problems.push(problem);
@@ -92,16 +94,21 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
     let is_decision = obstacle.chosen || obstacle.name.has(Tag::Decision) || task.is_accepted_shortage(obstacle);
-    let hold = task.holds.iter().rfind(|hold| hold.held && obstacle.name == ObstacleKind::Held);
+    let hold = task.blocking_hold().filter(|_| obstacle.name == ObstacleKind::Held);
     let advice = task.advice_for(obstacle);
-    ProblemBody {
-        next: task.next.clone().filter(|next| next.cause == advice.cause),
+    let next = task.next.clone().filter(|next| next.cause == advice.cause);
+    let problem = ProblemBody {
+        kind: kind.into(),
+        subject: Subject::task(&task.name),
         resources: hold.into_iter().flat_map(|hold| &hold.resources).take(RESOURCES_MAX).cloned().collect(),
         severity: if is_decision { Severity::Warning } else { Severity::Critical }.into(),
-        command: advice.command,
         obstacle: Some(obstacle.clone()),
-        ..ProblemBody::warning(kind, Subject::task(&task.name), advice.text)
+        ..ProblemBody::default()
     }
+    .with_advice(advice);
+    // The step's text also says whether there is a retry.
+    let text = next.as_ref().filter(|next| next.cause.as_ref() == Some(&obstacle.name)).map(|next| next.text.clone());
+    ProblemBody { text: text.unwrap_or(problem.text), next, ..problem }
 }
 
 /// Reports a failure that no obstacle explains, for example while the task waits for a window or there is no leader.
@@ -137,13 +144,14 @@ fn pending_plan_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 fn hold(task: &ClusterTaskBody, hold: &HoldBody) -> ProblemBody {
     let (kind, severity) =
         if hold.held { (AttentionKind::Held, Severity::Critical) } else { (AttentionKind::Marked, Severity::Warning) };
-    ProblemBody {
+    let problem = ProblemBody {
         severity: severity.into(),
         since: Some(hold.since.clone()),
         run: hold.run.clone(),
         resources: hold.resources.iter().take(RESOURCES_MAX).cloned().collect(),
-        ..ProblemBody::warning(kind, Subject::task(&task.name), &hold.text).with_command(&hold.command)
-    }
+        ..ProblemBody::warning(kind, Subject::task(&task.name), &hold.text)
+    };
+    if hold.held { problem.with_step("After those checks", &hold.command) } else { with_dismissal(problem, task) }
 }
 
 fn drift_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {

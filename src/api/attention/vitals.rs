@@ -109,13 +109,12 @@ pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: DateTime<Utc
     let (severity, verb) =
         if expires_at <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
     let text = format!(
-        "the certificate of {id} {verb} on {}. Issue a new one from your CA, or with the command below if \
-         `config init` generated it. Then copy it to {id}; no restart is needed",
+        "the certificate of {id} {verb} on {}. Issue a new one from your CA, and copy it to {id}; no restart is needed",
         expires_at.format("%Y-%m-%d at %H:%M UTC")
     );
     let problem = ProblemBody {
         severity: severity.into(),
         ..ProblemBody::warning(AttentionKind::Certificate, Subject::agent(id), text)
     };
-    Some(problem.with_command("quorate config init -out DIR -renew"))
+    Some(problem.with_step("If `config init` generated it", "quorate config init -out DIR -renew"))
 }

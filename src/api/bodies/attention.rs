@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
-use super::{NextBody, ObstacleBody, ResourceChangeBody};
+use super::{AdviceBody, NextBody, ObstacleBody, ResourceChangeBody, StepBody, StepEffect};
 
 /// `GET /v1/attention`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,9 @@ pub struct ProblemBody {
     /// The command that fixes the problem. Uppercase words are placeholders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
+    /// What to tell an operator. `text` and `command` repeat parts of it. Absent if the agent has release 0.8.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<AdviceBody>,
     /// When the problem started, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
@@ -168,7 +171,8 @@ impl Subject {
 
 impl ProblemBody {
     pub(crate) fn warning(kind: impl Into<OpenEnum<AttentionKind>>, subject: Subject, text: impl Into<String>) -> Self {
-        Self { kind: kind.into(), severity: Severity::Warning.into(), subject, text: text.into(), ..Self::default() }
+        Self { kind: kind.into(), severity: Severity::Warning.into(), subject, ..Self::default() }
+            .with_advice(AdviceBody { reason: text.into(), ..AdviceBody::default() })
     }
 
     /// Creates a critical problem.
@@ -176,9 +180,21 @@ impl ProblemBody {
         Self { severity: Severity::Critical.into(), ..Self::warning(kind, subject, text) }
     }
 
-    /// Adds the command that fixes the problem.
+    /// Sets the advice, and the fields that are rendered from it.
     #[must_use]
-    pub fn with_command(self, command: impl Into<String>) -> Self {
-        Self { command: Some(command.into()), ..self }
+    pub fn with_advice(self, advice: AdviceBody) -> Self {
+        Self { text: advice.reason.clone(), command: advice.command().map(str::to_owned), advice: Some(advice), ..self }
+    }
+
+    /// Adds the step that fixes the problem.
+    #[must_use]
+    pub fn with_step(self, label: impl Into<String>, command: impl Into<String>) -> Self {
+        let advice = AdviceBody { steps: vec![StepBody::new(StepEffect::Resolve, label, command)], ..self.advice() };
+        self.with_advice(advice)
+    }
+
+    /// Returns the advice.
+    pub fn advice(&self) -> AdviceBody {
+        self.advice.clone().unwrap_or_else(|| AdviceBody::from_fields(None, &self.text, None, self.command.as_ref()))
     }
 }

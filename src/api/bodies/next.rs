@@ -1,12 +1,11 @@
-//! The body for a task's next step, and the advice that a client derives from it.
+//! The body for a task's next step.
 
 use quorate_core::task::next::{Actor, NextAction};
-use quorate_core::task::report::RETRIED;
 use quorate_core::task::{ObstacleKind, Tag};
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
-use super::{ClusterTaskBody, ObstacleBody, SyncState};
+use super::{AdviceBody, ClusterTaskBody, HoldBody, ObstacleBody, SyncState};
 
 api_enum!(NextAction: Idle = "idle", Run = "run", Finish = "finish", Retry = "retry", PushState = "push-state", Wait = "wait");
 api_enum!(Actor: Agent = "agent", Operator = "operator");
@@ -49,50 +48,9 @@ impl OpenEnum<ObstacleKind> {
 }
 
 impl NextBody {
-    /// Whether the cause has this tag.
-    pub fn is_caused_by(&self, tag: Tag) -> bool {
-        self.cause.as_ref().is_some_and(|cause| cause.has(tag))
-    }
-
-    /// Whether [`Self::at`] is the time of the next retry.
-    pub fn is_retry(&self) -> bool {
-        self.action.is_any(&[NextAction::Retry, NextAction::PushState])
-            || self.cause == Some(ObstacleKind::Failed.into())
-    }
-
-    /// Returns the text for a screen that also gives the time, which already says that there is a retry.
-    pub fn text_beside_time(&self) -> String {
-        if self.at.is_some() { self.text.replace(RETRIED, "") } else { self.text.clone() }
-    }
-
     /// Whether a caller should stop waiting for a requested run.
     pub fn ends_wait(&self) -> bool {
-        self.actor == Actor::Operator && self.is_caused_by(Tag::EndsWait)
-    }
-}
-
-impl ObstacleBody {
-    /// Returns what to tell an operator about this obstacle: the task's next step if it is the cause or comes
-    /// [before an override](Tag::BeforeOverride), and otherwise its own text and command.
-    pub fn advice(&self, next: Option<&NextBody>) -> NextBody {
-        if let Some(next) = next.filter(|next| next.cause.as_ref() == Some(&self.name)) {
-            return next.clone();
-        }
-        if let Some(next) =
-            next.filter(|next| self.name == ObstacleKind::Guard && next.is_caused_by(Tag::BeforeOverride))
-        {
-            return NextBody { text: format!("{}. Apart from that, {}", self.text, next.text), ..next.clone() };
-        }
-        let is_refused = next.is_some_and(|next| next.is_caused_by(Tag::RefusesRuns)) && self.name.has(Tag::AsksForRun);
-        NextBody {
-            action: if self.name.has(Tag::Retried) { NextAction::Retry } else { NextAction::Wait }.into(),
-            at: self.until.clone().filter(|_| !is_refused),
-            actor: if self.command.is_some() { Actor::Operator } else { Actor::Agent }.into(),
-            cause: Some(self.name.clone()),
-            text: self.text.clone(),
-            command: self.command.clone().filter(|_| !is_refused),
-            successor: None,
-        }
+        self.actor == Actor::Operator && self.cause.as_ref().is_some_and(|cause| cause.has(Tag::EndsWait))
     }
 }
 
@@ -104,12 +62,25 @@ impl ClusterTaskBody {
     }
 
     /// Returns [the advice](ObstacleBody::advice) for one of this task's obstacles.
-    pub fn advice_for(&self, obstacle: &ObstacleBody) -> NextBody {
+    pub fn advice_for(&self, obstacle: &ObstacleBody) -> AdviceBody {
         obstacle.advice(self.next.as_ref())
+    }
+
+    /// Returns the advice for the obstacle that decides the task's next step.
+    pub fn next_advice(&self) -> Option<AdviceBody> {
+        let next = self.next.as_ref().filter(|next| next.cause.is_some())?;
+        let mut obstacles = self.obstacles.iter().chain(self.sync.iter().flat_map(|sync| &sync.reason));
+        let cause = obstacles.find(|obstacle| next.cause.as_ref() == Some(&obstacle.name));
+        Some(cause.map_or_else(|| next.advice(), |obstacle| self.advice_for(obstacle)))
+    }
+
+    /// Returns the hold that the obstacle `held` describes.
+    pub fn blocking_hold(&self) -> Option<&HoldBody> {
+        self.holds.iter().rfind(|hold| hold.held)
     }
 
     /// Whether the task has a hold, and not only warnings.
     pub fn is_held(&self) -> bool {
-        self.holds.iter().any(|hold| hold.held)
+        self.blocking_hold().is_some()
     }
 }

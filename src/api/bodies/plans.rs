@@ -31,12 +31,27 @@ pub struct DriftBody {
     pub last_output: Option<RepeatOutput>,
     /// The detected drift. Null if there is none.
     pub found: Option<DriftSeen>,
+    /// The run that corrected the drift that the check had found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub corrected: Option<DriftCorrection>,
     /// Why the check failed. If set, `found` is from the previous check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The cause from `error`, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
+}
+
+/// A run that corrected drift.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct DriftCorrection {
+    /// The run ID.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
+    pub run: String,
+    /// When the run finished, RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub at: String,
 }
 
 /// A difference between the real resources and what the last run applied.

@@ -1,5 +1,6 @@
 //! The single status that the CLI and the UI show for a task.
 
+use quorate_core::task::ObstacleKind;
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
@@ -13,6 +14,10 @@ pub struct StatusSummary {
     pub status: OpenEnum<SummaryStatus>,
     /// Why the task has this status, in one line. The wording may change between releases.
     pub reason: String,
+    /// The name of the obstacle that `reason` describes, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub obstacle: Option<OpenEnum<ObstacleKind>>,
     /// Why the last run, or else an attempt of the active run, failed, in one line. Absent if the task is in sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

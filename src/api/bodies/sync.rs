@@ -3,7 +3,7 @@
 use quorate_core::task::ObstacleKind;
 use serde::{Deserialize, Serialize};
 
-use super::{OpenEnum, SyncState};
+use super::{AdviceBody, OpenEnum, SyncState};
 
 /// A task is in sync when its latest apply has succeeded and nothing that triggers it has changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,4 +56,7 @@ pub struct ObstacleBody {
     /// Whether the task's latest revision is the likely cause, so that a rollback may help.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suggests_rollback: bool,
+    /// What to tell an operator, given the task's other obstacles. Absent if the leader has release 0.8.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<AdviceBody>,
 }

@@ -10,14 +10,14 @@ use quorate_core::registry::RuntimeChange;
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{Activity, RunEvent, TaskReport};
 use quorate_core::task::sync::OutOfSync;
-use quorate_core::task::{ClearsWhen, Next, Obstacle};
 use quorate_report::error_summary;
 
 use super::time::{rfc3339, rfc3339_nanos};
 use super::{approve, upgrade};
+use crate::advice::{next_body, obstacle_bodies, obstacle_body};
 use crate::bodies::{
-    ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, NextBody,
-    ObstacleBody, PerServiceBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange,
+    ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftCorrection, DriftSeen,
+    HoldBody, PerServiceBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange,
     TaskDirectoryBody,
 };
 use crate::task_status;
@@ -35,6 +35,10 @@ fn drift_body(drift: &DriftState, repeated: bool) -> DriftBody {
             resources: detected.resources.iter().flat_map(|it| &it.changes).map(Into::into).collect(),
             more_resources: detected.resources.as_ref().map_or(0, |it| it.omitted),
         }),
+        corrected: drift
+            .corrected
+            .as_ref()
+            .map(|correction| DriftCorrection { run: correction.run.to_string(), at: rfc3339_nanos(correction.at) }),
         error: drift.error.clone(),
         error_summary: drift.error.as_deref().map(error_summary::summarize),
     }
@@ -117,49 +121,21 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         plan: plan.map(|plan| approve::plan_body(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
         unplaced: task.no_executor_reason.clone(),
-        sync: tasks.is_leader.then(|| sync_body(task.out_of_sync.as_ref())),
-        obstacles: task.obstacles.iter().map(obstacle_body).collect(),
+        sync: tasks.is_leader.then(|| sync_body(task)),
+        obstacles: obstacle_bodies(task),
         summary: task_status::summarize(task, tasks.is_leader),
         next: task.next.as_ref().filter(|_| tasks.is_leader).map(next_body),
     }
 }
 
-pub(super) fn sync_body(behind: Option<&OutOfSync>) -> SyncBody {
+pub(super) fn sync_body(task: &TaskReport) -> SyncBody {
+    let behind = task.out_of_sync.as_ref();
     SyncBody {
         state: if behind.is_some() { SyncState::Behind } else { SyncState::InSync }.into(),
         since: behind.map(|it| rfc3339_nanos(it.since)),
-        reason: behind.map(|it| obstacle_body(&it.reason)),
+        reason: behind.map(|it| obstacle_body(&task.name, &it.reason, task.next.as_ref())),
         needs_person: behind.is_some_and(OutOfSync::needs_attention),
         overdue: behind.is_some_and(|it| it.is_overdue),
-    }
-}
-
-pub(super) fn next_body(next: &Next) -> NextBody {
-    NextBody {
-        action: next.action.into(),
-        at: next.at.map(rfc3339_nanos),
-        actor: next.actor.into(),
-        cause: next.cause.map(Into::into),
-        text: next.text.clone(),
-        command: next.command.clone(),
-        successor: next.successor.as_ref().map(ToString::to_string),
-    }
-}
-
-pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
-    let clears_when = match obstacle.clears_when {
-        ClearsWhen::At(_) => "at",
-        ClearsWhen::Automatic | ClearsWhen::TaskChanges => "by-itself",
-        ClearsWhen::OperatorAction { .. } => "by-person",
-    };
-    ObstacleBody {
-        name: obstacle.kind.into(),
-        text: obstacle.text.clone(),
-        ends: clears_when.to_owned(),
-        until: obstacle.until().map(rfc3339_nanos),
-        command: obstacle.command().map(str::to_owned),
-        chosen: obstacle.is_intentional(),
-        suggests_rollback: obstacle.suggests_rollback,
     }
 }
 

@@ -41,7 +41,10 @@ async fn all_problems(
     let tasks = query_leader::<ClusterTasksBody>(context, call, GET_CLUSTER_TASKS.with_optional("task", task));
     let states = tokio::time::timeout(limits::READ_TIMEOUT, query_leader::<States>(context, call, GET_STATES));
     let (tasks, states) = tokio::join!(tasks, states);
-    let tasks = tasks.map_err(|error| error.to_string());
+    let tasks = tasks.map_err(|error| match error.code() {
+        ErrorCode::NoLeader if cluster.leader.is_none() => attention::NO_LEADER.to_owned(),
+        _ => error.to_string(),
+    });
     let states = match states.unwrap_or_else(|_| Err(AgentRequestError::NoResponse.into())) {
         Ok(response) => Ok(response.states),
         // This cluster stores no states.

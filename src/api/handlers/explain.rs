@@ -14,12 +14,12 @@ use quorate_core::task::report::RunEvent;
 use quorate_core::task::run_search::TaskRuns;
 use quorate_report::error_summary;
 
-use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::time::rfc3339_nanos;
 use super::{runs, wait};
+use crate::advice::{next_body, obstacle_bodies};
 use crate::bodies::{
     Explanation, InstanceBody, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource,
 };
@@ -110,7 +110,7 @@ fn match_body(context: &LeaderContext<'_>, found: &InstanceMatch<'_>) -> Instanc
 fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask {
     let mut body = InstanceTask { kept: task.is_kept, ..wait::location_body(&task.location) };
     if let Some(report) = context.tasks.tasks.get(&task.location.task).filter(|_| !task.is_settled) {
-        body.obstacles = report.obstacles.iter().map(obstacle_body).collect();
+        body.obstacles = obstacle_bodies(report);
         body.next = report.next.as_ref().map(next_body);
         if context.roles.allows_task(Role::Operate, &report.name) {
             let attempt_error = report.run.as_ref().and_then(|run| run.attempt_error.as_deref());

@@ -10,9 +10,10 @@ use quorate_core::rollout::chain::Chains;
 use serde_json::Value;
 
 use super::access;
-use super::activity::{next_body, sync_body};
+use super::activity::sync_body;
 use super::call::{Call, LeaderContext};
 use super::error::{ApiResult, json};
+use crate::advice::next_body;
 use crate::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 use crate::task_status;
 
@@ -40,7 +41,7 @@ pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
             name: spec.name.to_string(),
             after: spec.run.rollout.after.iter().map(ToString::to_string).collect(),
             outputs_of: spec.output_dependencies().map(ToString::to_string).collect(),
-            sync: sync_body(task.out_of_sync.as_ref()),
+            sync: sync_body(task),
             summary: task_status::summarize(task, tasks.is_leader),
             next: task.next.as_ref().map(next_body),
         })

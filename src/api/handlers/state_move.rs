@@ -153,7 +153,8 @@ impl StateStore<'_> {
     async fn move_in_cluster(&self, old: &StateSummary, content: &[u8], to: &str) -> ApiResult<()> {
         let from = &old.task;
         if let Some(unsaved) = old.errored.first() {
-            return Err(ApiError::conflict(format!("the stored state is out of date: {}", unsaved.text)));
+            let push = format!("To push it, run on {}: {}", unsaved.agent, unsaved.command);
+            return Err(ApiError::conflict(format!("the stored state is out of date: {}. {push}", unsaved.text)));
         }
         let content = rename::for_task(content, from, to).map_err(|error| {
             let hint = if error == RenameError::Encrypted {

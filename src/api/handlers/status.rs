@@ -78,6 +78,7 @@ fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {
     let fault = |fault: &SourceFault| SourceFaultBody {
         error: fault.error.clone(),
         queries: fault.queries.clone(),
+        datacenters: fault.datacenters.clone(),
         since: rfc3339(fault.since),
     };
     SourceBody {

@@ -10,10 +10,10 @@ use quorate_core::rollout::wait::{
 use quorate_core::task::{ObstacleKind, TaskName};
 
 use super::access;
-use super::activity::{next_body, obstacle_body};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
+use crate::advice::{next_body, obstacle_bodies};
 use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, PerServiceBody, WaitBody};
 
 /// Appended to a wait ID once the instance is found, so that the next leader does not treat the name as a mistake.
@@ -161,8 +161,7 @@ fn relevant_obstacles(stage: WaitStage, mut obstacles: Vec<ObstacleBody>) -> Vec
 }
 
 fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
-    let report = reports.tasks.get(task);
-    report.iter().flat_map(|report| &report.obstacles).map(obstacle_body).collect()
+    reports.tasks.get(task).map(|report| obstacle_bodies(report)).unwrap_or_default()
 }
 
 pub(super) fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
@@ -184,8 +183,8 @@ mod tests {
 
     #[test]
     fn a_wait_for_a_run_does_not_cite_a_stale_source() {
-        let all =
-            [ObstacleKind::SourceFailing, ObstacleKind::Running].map(|kind| obstacle_body(&kind.self_clearing("")));
+        let all = [ObstacleKind::SourceFailing, ObstacleKind::Running]
+            .map(|kind| crate::advice::obstacle_body("lb", &kind.self_clearing(""), None));
         assert_eq!(relevant_obstacles(WaitStage::Applying, all.to_vec()), all[1..]);
         assert_eq!(relevant_obstacles(WaitStage::Stale, all.to_vec()), all);
     }

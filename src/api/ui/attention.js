@@ -1,11 +1,11 @@
 // Renders the problems that the agent reports as needing attention.
 
-import { badge, commandLine, h, formatTime, linkTo, subline, withCode } from "./dom.js";
+import { badge, h, formatTime, linkTo, subline, withCode } from "./dom.js";
 import { tryGet } from "./api.js";
 import { resourceList } from "./resources.js";
 import { permissions } from "./permissions.js";
 import { suggestedRollback } from "./rollback.js";
-import { advised, errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
+import { errorLine, obstacleText, statusBadge, statusOf, stepList } from "./status.js";
 
 const PAGES = { task: "tasks", state: "state" };
 /** Problem kinds that the task's status badge already conveys. */
@@ -36,19 +36,18 @@ export function grouped(problems) {
 
 const subjectLink = ({ kind, name }) => (PAGES[kind] ? linkTo(name, PAGES[kind], name) : name);
 
-function description({ kind, obstacle, next, since, text }) {
-  return obstacle ? obstacleText(advised(obstacle, next), kind === "behind" && since) : [withCode(text), since ? subline(`Since ${formatTime(since)}`) : null];
+function description({ kind, obstacle, since, text }) {
+  return obstacle ? obstacleText(obstacle, kind === "behind" && since) : [withCode(text), since ? subline(`Since ${formatTime(since)}`) : null];
 }
 
 function item(problem, pageOf, tasks) {
-  const { kind, severity, subject, obstacle, error, run, resources, command, others = [] } = problem;
+  const { kind, severity, subject, obstacle, error, run, resources, others = [] } = problem;
   const isCritical = severity === "critical";
   const task = subject.kind === "task" && tasks.find(({ name }) => name === subject.name);
   const status = task && statusOf(task);
   const isStatus = status && STATUS_KINDS.includes(kind);
   const isLinked = PAGES[subject.kind] && subject.name !== pageOf;
   const next = [
-    commandLine(command),
     isLinked && obstacle?.name === "approval" && linkTo("Review plan", "tasks", subject.name),
     run && linkTo("View run", "runs", run),
     suggestedRollback(subject.name, obstacle ? [obstacle] : isStatus ? task.obstacles : []),
@@ -62,6 +61,7 @@ function item(problem, pageOf, tasks) {
       description(problem)),
     errorLine(error),
     resources ? resourceList(resources) : null,
+    stepList(obstacle ?? problem),
     next.length ? h("p", { class: "buttons" }, next) : null,
     others.length ? h("details", {}, h("summary", {}, `${others.length} more with this problem`), h("p", {}, others.map((one) => [subjectLink(one), one.until ? ` (until ${formatTime(one.until)}) ` : " "]))) : null);
 }

@@ -13,11 +13,8 @@ export function revisionBadge({ status, outcome }) {
   return [status === "replaced" ? null : [badge(status), " "], outcome === "unknown" ? null : badge(outcome.replace("-", " "), outcome === "succeeded" ? "success" : outcome)];
 }
 
-/** Describes how a revision was created: by a caller, or from an agent's configuration files. */
-export function revisionOrigin({ cause, by }) {
-  const agent = by?.match(/^files of (.+)/)?.[1];
-  return [CAUSES[cause] || cause, agent ? ` in the configuration files on ${agent}` : [" by ", withCallers(by)]];
-}
+/** Describes how a revision was created, and by whom or from which files. */
+export const revisionOrigin = ({ cause, by }) => [CAUSES[cause] || cause, " by ", withCallers(by)];
 
 /** Creates the revision list of the task page. History requests are audited, so the list reloads only when it is outdated. */
 export function historySection(name) {

@@ -1,9 +1,9 @@
 // The instance search: each task's live state, and the explanation, which queries the sources once for each search.
 
-import { badge, commandLine, errorText, formatTime, h, hint, linkTo, runLink, table, withCode } from "./dom.js";
+import { badge, errorText, formatTime, h, hint, linkTo, runLink, table, withCode } from "./dom.js";
 import { encode, tryGet } from "./api.js";
 import { suggestedRollback } from "./rollback.js";
-import { advised, obstacleText } from "./status.js";
+import { obstacleText, stepList } from "./status.js";
 
 /** Renders an instance's state in a task. `has` is whether the task applied it, and `listed` is whether the source still lists it. */
 function presence({ has, listed }) {
@@ -13,11 +13,11 @@ function presence({ has, listed }) {
 }
 
 function taskTable(instance, tasks) {
-  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), commandLine(obstacle.command));
-  const row = ({ name, obstacles, next, excluded, runs = [], ...state }) => ({
+  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), stepList(obstacle));
+  const row = ({ name, obstacles, excluded, runs = [], ...state }) => ({
     key: name,
     cells: [linkTo(name, "tasks", name), presence(state), [
-      excluded && h("div", {}, withCode(excluded)), obstacles.map((obstacle) => wait(advised(obstacle, next))), suggestedRollback(name, obstacles),
+      excluded && h("div", {}, withCode(excluded)), obstacles.map(wait), suggestedRollback(name, obstacles),
       runs.map(({ change, run, start_time: at }) => h("div", {}, `${change} at `, formatTime(at), " by run ", runLink(run))),
     ]],
   });

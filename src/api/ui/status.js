@@ -32,35 +32,30 @@ export const triggerText = (trigger) => (TRIGGER_NOTES.has(trigger) ? `${trigger
 
 export const isBehind = (task) => task.sync?.state === "behind";
 
-/** The causes whose step replaces the advice to override a guard. */
-const BEFORE_OVERRIDE = ["parked", "state-locked", "retry", "cancelled", "failed", "stale-run", "order"];
+/** Returns the advice for an obstacle or a problem. A leader on 0.8.0 sends only the documented fields. */
+export const adviceOf = ({ advice, text, until, command }) => advice
+  ?? { reason: text, when: until && { label: "continues", at: until }, steps: command ? [{ label: "To continue", command }] : [] };
 
-/** Returns an obstacle with the text, time and command of the task's next step, if that step is about it. */
-export function advised(obstacle, next) {
-  const isCause = obstacle && next?.cause === obstacle.name;
-  if (!isCause && !(obstacle?.name === "guard" && BEFORE_OVERRIDE.includes(next?.cause))) return obstacle;
-  const text = isCause ? next.text : `${obstacle.text}. Apart from that, ${next.text}`;
-  return { ...obstacle, text, until: next.at, command: next.command, action: next.action };
+/** Renders an obstacle's reason, followed by its name and times. `since` is when the task went out of sync. */
+export function obstacleText(obstacle, since) {
+  const { reason, when } = adviceOf(obstacle);
+  return [withCode(reason), subline(
+    since ? ["Out of sync for ", relativeTime(since, "for"), ` (${obstacle.name})`] : `Obstacle: ${obstacle.name}`,
+    when && [` · ${when.label} `, relativeTime(when.at)])];
 }
 
-/** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */
-export function obstacleText({ name, text, until, action }, since) {
-  const verb = ["failed", "retry", "parked"].includes(name) || ["retry", "push-state"].includes(action) ? "Next retry" : "Resumes";
-  // The time already says that there is a retry.
-  return [withCode(until ? text.replace(". It is retried automatically", "") : text), subline(
-    since ? ["Out of sync for ", relativeTime(since, "for"), ` (${name})`] : `Obstacle: ${name}`,
-    until && [` · ${verb} `, relativeTime(until)])];
-}
+/** Renders the steps for an obstacle or a problem. */
+export const stepList = (of) => adviceOf(of).steps.map(({ label, command }) => h("div", {}, h("span", { class: "hint" }, withCode(`${label}: `)), commandLine(command)));
 
 export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCallers(stripAnsi(error))) : null);
 
-/** Explains a task's status: the reason, the error summary, and the command that resolves it. */
+/** Explains a task's status: the reason, the error summary, and the steps that resolve it. */
 export function statusDetails(task) {
-  const obstacle = advised(task.sync?.reason, task.next);
+  const obstacle = task.sync?.reason;
   return [
-    obstacle?.text.startsWith(task.summary.reason) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
+    obstacle && obstacle.name === task.summary.obstacle ? obstacleText(obstacle, task.sync.since) : withCode(task.summary.reason),
     errorLine(task.summary.error),
-    obstacle?.command && h("div", {}, commandLine(obstacle.command)),
+    obstacle && stepList(obstacle),
   ];
 }
 

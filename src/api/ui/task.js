@@ -12,7 +12,7 @@ import { changeCounts, planText, planView, resourceList, summaryText, summaryVie
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
-import { advised, errorLine, statusBadge, statusOf, triggerText } from "./status.js";
+import { errorLine, statusBadge, statusOf, triggerText } from "./status.js";
 import { activity, conditionText } from "./tasks.js";
 import { timeline } from "./timeline.js";
 
@@ -40,31 +40,21 @@ export function runCells(run) {
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "Trigger", "Epoch", "Error"];
 
 /** Converts obstacles that need no attention, such as a closed window, to entries for the problem list. */
-function otherObstacles({ name, sync, next, obstacles = [] }, problems) {
+function otherObstacles({ name, sync, obstacles = [] }, problems) {
   const isListed = (obstacle) => problems.some((problem) => (problem.obstacle?.name ?? problem.kind) === obstacle.name);
   const reason = sync?.reason;
   const all = [reason, ...obstacles.filter((one) => ![reason?.name, "running"].includes(one.name))];
-  // The agent lists every other command that it would accept as a problem.
-  const commandOf = (obstacle) => (!next || next.cause === obstacle.name || ["paused", "window"].includes(obstacle.name) ? advised(obstacle, next).command : null);
   return all.filter((one) => one && !isListed(one)).map((obstacle) => (
-    { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle, next, command: commandOf(obstacle) }));
+    { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle }));
 }
 
-/** Whether drift triggered a run, or the run changed resources although no input had changed. */
-const isCorrection = ({ trigger, changed, changes }) => trigger === "drift"
-  || (trigger !== "retry" && changed?.inputs.length === 0 && changes?.resources.length + changes?.more_resources > 0);
-
 /** Renders the result of the latest drift check. */
-function drift({ task, runs }) {
+function drift({ task }) {
   if (!task.drift) return null;
-  const { found, checked, error, repeated, last_output: output } = task.drift;
-  // A success clears `found`, but leaves the time of the check that found it. `task show` has the same rule.
-  const later = runs.filter((run) => !run.skipped && Date.parse(run.end_time) > Date.parse(checked)).reverse();
-  const success = !found && !repeated && !error && later.find((run) => run.outcome === "success");
-  const verdict = !success ? "none" : isCorrection(later[0]) ? "corrected" : "none known";
+  const { found, corrected, checked, error, repeated, last_output: output } = task.drift;
   return [
-    h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge(verdict, "success")),
-    success ? hint("Applied ", formatTime(success.end_time), " by run ", runLink(success.id)) : null,
+    h("h2", {}, "Drift ", found ? badge("detected", "failed") : repeated ? null : badge(corrected ? "corrected" : "none known", "success")),
+    corrected ? hint("Corrected ", formatTime(corrected.at), " by run ", runLink(corrected.run)) : null,
     hint(repeated ? "Repeated " : "Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
     output ? hint("A repeat last printed output ", formatTime(output.end_time), ": ", runLink(output.run)) : null,
     error ? errorText(`The last check failed: ${task.drift.error_summary}`) : null,

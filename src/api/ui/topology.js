@@ -47,7 +47,7 @@ function build(tasks, sources, worstOfTarget, detail) {
     const node = add("source", [origin, detail === "all" && label], label, [], { column: 0, state: origin, tone: report && !report.waiting ? "good" : "neutral" });
     const isStale = task.stale.some((it) => it.name === source && it.datacenter === datacenter);
     if (isStale) return Object.assign(node, { tone: "bad", state: `${origin} is stale` });
-    const fails = report?.faults.some(({ queries = [] }) => !datacenter || !queries.length || queries.some((query) => query.includes(` in ${datacenter}`)));
+    const fails = report?.faults.some(({ queries = [], datacenters = [] }) => !datacenter || !queries.length || datacenters.includes(datacenter));
     return fails && task.isMissingInput && !task.stale.length ? Object.assign(node, { tone: "bad", state: `${origin} is failing` }) : node;
   };
   const first = Number(tasks.some(({ inputs }) => inputs.length));

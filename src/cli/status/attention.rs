@@ -64,7 +64,7 @@ fn label(problem: &ProblemBody) -> &'static str {
     }
 }
 
-/// Renders a problem without truncation. The command gets its own unwrapped line so that it can be copied.
+/// Renders a problem without truncation. Each command gets its own unwrapped line so that it can be copied.
 fn paragraph(
     problem: &ProblemBody,
     similar_problems: &[ProblemBody],
@@ -76,7 +76,10 @@ fn paragraph(
     let since = problem.since.as_deref().and_then(|since| time::parse(since, &now));
     let age = since.map(|since| format!(" (for {})", time::format_duration(now - since))).unwrap_or_default();
     let mut lines = wrap_text(format!("{subject}{}{age}", problem.text));
-    lines.extend(problem.command.as_deref().map(clean));
+    for step in problem.advice().steps {
+        lines.extend(wrap_text(format!("{}:", step.label)));
+        lines.push(clean(&step.command));
+    }
     lines.extend(resources_to_check(problem).into_iter().flat_map(wrap_text));
     if let Some(error) = &problem.error {
         lines.extend(wrap_text(format!("Last error: {error}")));

@@ -5,10 +5,9 @@ pub(in crate::cli) mod steps;
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{
-    ActivityState, ClusterTaskBody, NextBody, ObstacleBody, OpenEnum, REDACTED_OUTPUT, SummaryStatus,
+    ActivityState, AdviceBody, ClusterTaskBody, ObstacleBody, OpenEnum, REDACTED_OUTPUT, SummaryStatus,
 };
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::report::LAST_RUN_FAILED;
 use quorate_report::error_summary;
 
 use super::{summary, sync, tasks};
@@ -42,7 +41,7 @@ impl<'a> Digest<'a> {
                     || obstacle.name == ObstacleKind::SourceFailing
                     || task.is_accepted_shortage(obstacle))
                 && !obstacle.chosen
-                || task.summary.reason == clean(&obstacle.text)
+                || task.summary.obstacle.as_ref() == Some(&obstacle.name)
                 || sync::out_of_sync(task)
                     .and(task.next.as_ref())
                     .is_some_and(|next| next.cause.as_ref() == Some(&obstacle.name))
@@ -72,10 +71,13 @@ impl<'a> Digest<'a> {
         let error = failed_run_error(task).filter(|_| has_failed).map(error_summary::summarize);
         // Until its first failing run finishes, only the summary has the cause.
         let error = error.or_else(|| task.summary.error.as_deref().map(clean));
-        let unexplained = obstacles.iter().filter(|it| it.name != ObstacleKind::Retry || error.is_none());
-        let mut reasons: Vec<String> =
-            unexplained.filter_map(|obstacle| describe(&task.advice_for(obstacle))).collect();
-        reasons.dedup_by(|later, earlier| earlier.ends_with(later.as_str()));
+        let advice: Vec<_> = obstacles.iter().map(|obstacle| (&obstacle.name, task.advice_for(obstacle))).collect();
+        // The advice for a guard includes that for what must clear before it.
+        let is_included =
+            |name| advice.iter().any(|(other, advice)| *other != name && advice.cause.as_ref() == Some(name));
+        let unexplained =
+            advice.iter().filter(|(name, _)| (**name != ObstacleKind::Retry || error.is_none()) && !is_included(*name));
+        let reasons = unexplained.filter_map(|(name, advice)| describe(name, advice)).collect();
         Self { task, now, status, error, reasons, similar: Vec::new(), obstacles }
     }
 
@@ -168,7 +170,7 @@ impl<'a> Digest<'a> {
     pub(super) fn detail(&self) -> String {
         let rest = self.detail_without_error();
         match &self.error {
-            Some(error) if self.is_output_hidden() => join([format!("{LAST_RUN_FAILED} {error}"), rest]),
+            Some(error) if self.is_output_hidden() => join([format!("the last run failed {error}"), rest]),
             Some(error) if self.status == SummaryStatus::Failing => join([error.clone(), rest]),
             Some(error) => join([rest, format!("last error: {error}")]),
             None => rest,
@@ -179,15 +181,6 @@ impl<'a> Digest<'a> {
         let activity = &self.task.activity;
         let remark = activity.why.clone().filter(|_| activity.state == ActivityState::Running);
         join(self.reasons.iter().cloned().chain(self.outlook()).chain(remark))
-    }
-
-    /// Returns the next step of a task that has an obstacle to show. Without one from the agent, the first obstacle decides.
-    fn next_step(&self) -> Option<NextBody> {
-        let first = self.obstacles.first()?;
-        self.task.next.clone().or_else(|| {
-            let next_retry = self.task.next_retry.clone().filter(|_| first.name == ObstacleKind::Failed);
-            Some(NextBody { at: first.until.clone().or(next_retry), ..first.advice(None) })
-        })
     }
 
     fn outlook(&self) -> Option<String> {
@@ -204,10 +197,10 @@ impl<'a> Digest<'a> {
                 _ => format!("a run is in progress{progress}"),
             });
         }
-        match self.next_step() {
-            Some(next) => {
-                let event = if next.is_retry() { "next retry" } else { "resumes" };
-                Some(format!("{event} in {}", remaining(next.at.as_deref()?)?))
+        match self.obstacles.first() {
+            Some(first) => {
+                let when = task.next_advice().unwrap_or_else(|| task.advice_for(first)).when?;
+                Some(format!("{} in {}", clean(&when.label), remaining(&when.at)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,
             None if is_failing => Some(format!("next retry in {}", remaining(task.next_retry.as_deref()?)?)),
@@ -223,16 +216,12 @@ fn join(parts: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Returns what an obstacle adds to the status and to the screen's pause notice.
-fn describe(advice: &NextBody) -> Option<String> {
-    let text = advice.text_beside_time();
-    let text = match advice.cause.as_ref()?.known() {
+fn describe(obstacle: &OpenEnum<ObstacleKind>, advice: &AdviceBody) -> Option<String> {
+    let text = match obstacle.known() {
         Some(ObstacleKind::Disabled | ObstacleKind::Running) => "",
         Some(ObstacleKind::Paused) => "paused",
         Some(ObstacleKind::Retry) => "an attempt failed",
-        Some(ObstacleKind::Failed) => {
-            text.trim_start_matches(LAST_RUN_FAILED).trim_start_matches(", and ").trim_start_matches(". ")
-        }
-        _ => &text,
+        _ => advice.detail.as_ref().unwrap_or(&advice.reason),
     };
     (!text.is_empty()).then(|| clean(text))
 }

@@ -2,6 +2,7 @@
 
 use quorate_api::attention::RESOLVE_HOLD_FIRST;
 use quorate_api::bodies::ClusterTaskBody;
+use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
 use super::super::view::View;
@@ -12,8 +13,8 @@ pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], view: View) -> String {
     let mut screen = StatusOutput { text: String::new(), view };
     for task in tasks {
         // The reason why a task is out of sync has its own paragraph.
-        let sync_reason = super::sync::reason(task).map_or("", |reason| &reason.text);
-        for hold in task.holds.iter().filter(|hold| !sync_reason.contains(&hold.text)) {
+        let is_reason = super::sync::reason(task).is_some_and(|reason| reason.name == ObstacleKind::Held);
+        for hold in task.holds.iter().filter(|hold| !is_reason || Some(*hold) != task.blocking_hold()) {
             let (label, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
             screen.text.push('\n');
             if task.is_held() && !hold.held {

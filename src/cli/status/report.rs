@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::attention::{self, AttentionInputs};
 use quorate_api::bodies::{
-    AttentionBody, Cluster, ClusterTasksBody, MemberHealthBody, ProblemBody, States, TasksResponse,
+    AttentionBody, Cluster, ClusterTasksBody, ErrorCode, MemberHealthBody, ProblemBody, States, TasksResponse,
 };
 use quorate_api::endpoints::{GET_ATTENTION, GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
 use quorate_base::clock;
@@ -67,6 +67,9 @@ fn build_report(client: &Client, cluster_json: &Value) -> Result<Report, ClientE
     let response = client.call(GET_CLUSTER_TASKS);
     let tasks = match &response {
         Ok(value) => client.deserialize::<ClusterTasksBody>(value).map_err(|error| error.to_string()),
+        Err(error) if error.has_code(ErrorCode::NoLeader) && cluster.leader.is_none() => {
+            Err(attention::NO_LEADER.to_owned())
+        }
         Err(ClientError::Api { message, .. }) => Err(message.clone()),
         Err(error) => Err(error.to_string()),
     };

@@ -164,7 +164,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
 
 /// Returns a task's status, without an error.
 pub(super) fn summary(status: &str, reason: &str) -> StatusSummary {
-    StatusSummary { status: OpenEnum::parse(status), reason: reason.to_owned(), error: None }
+    StatusSummary { status: OpenEnum::parse(status), reason: reason.to_owned(), obstacle: None, error: None }
 }
 
 /// Returns two executors, one of them drained.

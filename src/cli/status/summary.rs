@@ -20,8 +20,7 @@ pub(in crate::cli) fn style(status: &OpenEnum<SummaryStatus>) -> Style {
 /// Explains why a task is blocked, unless the obstacle that keeps it out of sync already does.
 pub(super) fn blocked_note(task: &ClusterTaskBody) -> Option<String> {
     let summary = &task.summary;
-    let advice = task.advice_for(super::sync::reason(task)?);
-    let is_explained = advice.text.split_whitespace().collect::<Vec<_>>().join(" ").starts_with(&summary.reason);
+    let is_explained = *summary.obstacle.as_ref()? == super::sync::reason(task)?.name;
     (summary.status == SummaryStatus::Blocked && !is_explained).then(|| format!("Blocked: {}", summary.reason))
 }
 

@@ -2,9 +2,8 @@
 //! API.
 
 use chrono::{DateTime, FixedOffset};
-use quorate_api::bodies::{ClusterTaskBody, NextBody, ObstacleBody, SyncBody, SyncState};
+use quorate_api::bodies::{AdviceBody, ClusterTaskBody, NextBody, ObstacleBody, SyncBody, SyncState};
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::next::{Actor, NextAction};
 
 use super::super::color::{Style, clean};
 use super::super::table::{Cell, wrap};
@@ -58,38 +57,34 @@ pub(in crate::cli) fn explain(
     }
 }
 
-/// Formats the advice for an obstacle as `head: text`, followed by its time and command. Nothing is truncated, and the
-/// command is not wrapped, so that it can be copied.
+/// Formats the advice for an obstacle as `head: text`, followed by its time and steps. Nothing is truncated, and
+/// commands are not wrapped, so that they can be copied.
 pub(in crate::cli) fn format_advice(
     head: &str,
-    advice: &NextBody,
+    advice: &AdviceBody,
     width: usize,
     now: DateTime<FixedOffset>,
 ) -> Vec<String> {
     let wrap_text = |text: &str| wrap(&clean(text), width, usize::MAX);
-    let mut lines = wrap_text(&format!("{head}: {}", advice.text));
+    let mut lines = wrap_text(&format!("{head}: {}", advice.reason));
     if lines.len() > 1 {
-        lines = [wrap_text(&format!("{head}:")), wrap_text(&advice.text)].concat();
+        lines = [wrap_text(&format!("{head}:")), wrap_text(&advice.reason)].concat();
     }
-    if let Some(at) = advice.at.as_deref().and_then(|at| time::parse(at, &now)) {
-        let verb = if advice.action == NextAction::PushState { "Tries again" } else { "Resumes" };
-        lines.push(format!("{verb} at {} (in {})", time::format_time(at, now), time::format_duration(at - now)));
-    }
-    lines.extend(command_line(advice));
+    lines.extend(advice.when.as_ref().and_then(|when| {
+        let at = time::parse(&when.at, &now)?;
+        let (time, wait) = (time::format_time(at, now), time::format_duration(at - now));
+        Some(format!("{} at {time} (in {wait})", clean(&when.label)))
+    }));
+    lines.extend(step_lines(advice));
     lines
 }
 
-/// Returns the line that ends with the advised command, if there is one.
-pub(in crate::cli) fn command_line(advice: &NextBody) -> Option<String> {
-    let purpose = match advice.successor {
-        Some(_) => "To try another leader",
-        None if advice.actor == Actor::Agent => "To run it sooner",
-        None => "To continue",
-    };
-    Some(format!("{purpose}, run: {}", clean(advice.command.as_deref()?)))
+/// Returns one line for each step, which ends with its command.
+pub(in crate::cli) fn step_lines(advice: &AdviceBody) -> Vec<String> {
+    advice.steps.iter().map(|step| clean(&format!("{}: {}", step.label, step.command))).collect()
 }
 
-/// Returns the advice's text, followed by its commands on their own lines.
-pub(in crate::cli) fn with_commands(advice: &NextBody) -> String {
-    std::iter::once(clean(&advice.text)).chain(command_line(advice)).collect::<Vec<_>>().join("\n")
+/// Returns the advice's reason, followed by its steps on their own lines.
+pub(in crate::cli) fn with_steps(advice: &AdviceBody) -> String {
+    [vec![clean(&advice.reason)], step_lines(advice)].concat().join("\n")
 }

@@ -160,11 +160,9 @@ pub(in crate::cli) fn format_run_duration(run: &ActiveRunBody, now: DateTime<Fix
 /// The reason for waiting, as part of a sentence that starts with the task.
 fn wait_reason(activity: &Activity, now: DateTime<FixedOffset>) -> String {
     let reason = activity.why.as_deref().unwrap_or("?");
-    let reason = reason.strip_prefix("waiting ").or_else(|| reason.strip_prefix("waits ")).unwrap_or(reason);
-    let separator = if reason.starts_with("for ") || reason.starts_with("until ") { "" } else { ":" };
     let deadline = activity.until.as_deref().and_then(|text| time::parse(text, &now)).filter(|at| *at > now);
     let time_left = deadline.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now)));
-    format!("waits{separator} {reason}{time_left}")
+    format!("waits: {reason}{time_left}")
 }
 
 /// Formats a run's progress, with a leading comma.

@@ -2,8 +2,8 @@
 
 use quorate_api::attention::{AttentionInputs, problems};
 use quorate_api::bodies::{
-    ActivityState, AttentionKind, ClusterTaskBody, ClusterTasksBody, OpenEnum, ProblemBody, Quorum, SourceBody,
-    SourceFaultBody, Subject, SyncState,
+    ActivityState, AttentionKind, ClusterTaskBody, ClusterTasksBody, ObstacleBody, OpenEnum, ProblemBody, Quorum,
+    SourceBody, SourceFaultBody, Subject, SyncState,
 };
 use quorate_cluster::settings::LeadershipMode;
 use serde_json::json;
@@ -29,6 +29,7 @@ fn an_unreadable_consul_is_reported() {
     let fault = |queries: &[&str]| SourceFaultBody {
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
         queries: queries.iter().map(|query| (*query).to_owned()).collect(),
+        datacenters: Vec::new(),
         since: "2026-11-23T02:04:05Z".to_owned(),
     };
     let consul = |faults, waiting| SourceBody {
@@ -106,13 +107,13 @@ fn configured_tasks_deleted_at_runtime_are_listed() {
 #[test]
 fn the_command_for_an_unsaved_state_can_be_copied() {
     let command = format!("quorate state push fw /w/{}/errored.tfstate", "d".repeat(200));
-    let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
-    let problem =
-        ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state("fw"), said).with_command(&command);
+    let said = "task fw: a run of a1 could not save its state";
+    let problem = ProblemBody::critical(AttentionKind::StateNotSaved, Subject::state("fw"), said)
+        .with_step("To push it", &command);
     let (cluster, now) = sample();
     for view in [View::terminal(100), View::UNWRAPPED] {
         let text = layout::render(&cluster, None, std::slice::from_ref(&problem), now, view);
-        assert!(text.contains(&format!("\nState    {said}\n         {command}\n")), "{text}");
+        assert!(text.contains(&format!("\nState    {said}\n         To push it:\n         {command}\n")), "{text}");
     }
 }
 
@@ -283,11 +284,23 @@ fn the_consul_witness_is_shown_with_its_current_state() {
 pub(super) fn behind(name: &str, reason: &Value) -> ClusterTaskBody {
     let mut task = sample_tasks().tasks.remove(0);
     let needs_person = reason["ends"] == "by-person";
+    let reason = &serde_json::from_value(reason.clone()).map_or(Value::Null, |reason| json!(with_advice(name, reason)));
     let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});
     (task.name, task.sync) = (name.to_owned(), serde_json::from_value(sync).unwrap());
     task.summary =
         summary(if needs_person { "blocked" } else { "waiting" }, reason["text"].as_str().unwrap_or_default());
     task
+}
+
+/// Attaches the advice that an agent gives for this obstacle.
+fn with_advice(task: &str, body: ObstacleBody) -> ObstacleBody {
+    let kind = body.name.known().unwrap();
+    let obstacle = match (&body.command, &body.until) {
+        (Some(command), _) => kind.cleared_by(command, &body.text),
+        (None, Some(until)) => kind.until(until.parse().unwrap(), &body.text),
+        (None, None) => kind.self_clearing(&body.text),
+    };
+    ObstacleBody { advice: quorate_api::advice::obstacle_body(task, &obstacle, None).advice, ..body }
 }
 
 /// Renders the sample cluster with these tasks, as a pipe gets it.
@@ -335,6 +348,7 @@ fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
         let cause = json!({"name": "no-executor", "text": "no member matches", "ends": "by-itself", "chosen": false});
         task.obstacles = vec![serde_json::from_value(cause).unwrap()];
         task.summary = summary("blocked", "no member matches");
+        task.summary.obstacle = Some(task.obstacles[0].name.clone());
         assert_eq!(super::summary::blocked_note(&task).as_deref(), Some("Blocked: no member matches"));
         let text = piped(vec![task]);
         assert_eq!(text.matches("other; no member matches\n").count(), 1, "{text}");

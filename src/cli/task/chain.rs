@@ -28,8 +28,8 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, view: View) -> Strin
             let style = sync::style(&link.sync);
             let error = link.summary.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
             let advice = reason.advice(link.next.as_ref());
-            table.note(style, &format!("{}{error}", advice.text), usize::MAX);
-            table.lines(style, sync::command_line(&advice).into_iter().collect());
+            table.note(style, &format!("{}{error}", advice.reason), usize::MAX);
+            table.lines(style, sync::step_lines(&advice));
         }
     }
     format!("\n{}", table.render(view))

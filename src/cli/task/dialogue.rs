@@ -9,6 +9,7 @@ use clap::Args;
 use quorate_api::Endpoint;
 use quorate_api::bodies::{ChangeOutcome, DeployRequest, ErrorCode};
 use quorate_api::endpoints::{DEPLOY_TASK, ROLL_BACK_TASK, UPGRADE_TASK};
+use quorate_core::coordinator::ChangeError;
 use quorate_report::error_summary;
 use reqwest::StatusCode;
 use serde::Deserialize as _;
@@ -29,8 +30,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How many times a plan is retried after a lost response or a leader change.
 const PLAN_RETRIES: usize = 2;
-/// How leaders report an interrupted plan. Its error code is that of any failed plan.
-const INTERRUPTED: &str = "error: it was interrupted: ";
 
 /// Flags shared by `task deploy`, `rollback` and `upgrade`.
 #[derive(Debug, Args)]
@@ -183,7 +182,8 @@ impl ChangeWorkflow<'_> {
         loop {
             let endpoint = self.endpoint().with("run", "inspect").flag("speculative", self.flags.inspect);
             let report = self.submit(endpoint, request);
-            let was_interrupted = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(INTERRUPTED));
+            let message = report.json["error"]["message"].as_str().unwrap_or_default();
+            let was_interrupted = message.contains(ChangeError::INTERRUPTED);
             if retries == 0 || !(was_interrupted || report.outcome == ChangeOutcome::Unknown) {
                 return report;
             }

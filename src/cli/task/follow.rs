@@ -101,7 +101,7 @@ pub(super) fn follow(
                 return Err(to_failure("no run matches the request: see 'task show'".to_owned()));
             }
             (None, Some(ActivityState::Waiting)) => {
-                let reason = task.next.as_ref().and_then(describe).or(task.activity.why).unwrap_or_default();
+                let reason = describe(&task).or(task.activity.why).unwrap_or_default();
                 let reason = clean_lines(&reason);
                 if task.next.as_ref().is_some_and(NextBody::ends_wait) {
                     return Err(to_failure(format!("it needs an operator. The request stays pending\n{reason}")));
@@ -118,8 +118,9 @@ pub(super) fn follow(
 }
 
 /// Formats why a task waits, and the commands that end the wait.
-fn describe(next: &NextBody) -> Option<String> {
-    Some(format!("{}: {}", next.cause.as_ref()?, sync::with_commands(next)))
+fn describe(task: &ClusterTaskBody) -> Option<String> {
+    let advice = task.next_advice()?;
+    Some(format!("{}: {}", advice.cause.as_ref()?, sync::with_steps(&advice)))
 }
 
 /// Fails if a task's latest revision is still rejected after the given run. In that case the previous revision serves

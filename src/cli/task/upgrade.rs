@@ -67,6 +67,8 @@ pub(super) fn revision_line(revision: &RevisionBody, since: &str, view: View) ->
 /// The versions in one line. A local module has only a hash of its files, which is a detail.
 pub(super) fn versions_line(revision: &RevisionBody, view: View) -> String {
     let mut versions = versions(revision);
-    versions.retain(|_, version| !(view.is_brief() && version.starts_with("files ")));
+    for module in revision.modules.iter().filter(|it| view.is_brief() && it.version.is_none() && it.commit.is_none()) {
+        versions.remove(&format!("module {}", module.name));
+    }
     versions.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join(", ")
 }

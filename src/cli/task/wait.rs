@@ -116,7 +116,7 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
     pending_tasks
         .map(|task| match task.obstacles.first() {
             Some(obstacle) => {
-                format!("task '{}': {} ({})", task.name, task.text, obstacle.advice(task.next.as_ref()).text)
+                format!("task '{}': {} ({})", task.name, task.text, obstacle.advice(task.next.as_ref()).reason)
             }
             None => format!("task '{}': {}", task.name, task.text),
         })

@@ -358,6 +358,9 @@ pub enum ChangeError {
 }
 
 impl ChangeError {
+    /// Starts the error of an interrupted plan. The CLI retries that, and the documented code is that of any failed plan.
+    pub const INTERRUPTED: &str = "it was interrupted: ";
+
     /// Returns the error for a task that has no pending plan.
     pub fn no_plan(task: &str) -> Self {
         Self::Conflict(format!("task '{task}' has no plan awaiting approval"))
@@ -377,7 +380,7 @@ impl ChangeError {
         match outcome {
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => Ok(()),
             Outcome::Failure(reason) | Outcome::TimedOut(reason) => Err(Self::Failed(reason)),
-            Outcome::Interrupted(reason) => Err(Self::Failed(format!("it was interrupted: {reason}"))),
+            Outcome::Interrupted(reason) => Err(Self::Failed(format!("{}{reason}", Self::INTERRUPTED))),
             Outcome::Cancelled(cancelled_by) => Err(Self::Cancelled(cancelled_by)),
         }
     }

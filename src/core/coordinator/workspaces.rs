@@ -125,7 +125,7 @@ fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
     match &workspace.usage.blocked_by {
         Some(lock) => {
             // The stored advice of an earlier release is `task run`, which overrides guards.
-            let LockAdvice { text, command } = LockAdvice::new(task, lock.text.clone(), lock.release_command(task));
+            let LockAdvice { text, command, .. } = LockAdvice::new(task, lock.text.clone(), lock.release_command());
             state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(command, text));
         }
         None => state.tasks.obstacles().clear_obstacle(task, ObstacleKind::StateLocked),

@@ -32,8 +32,9 @@ pub enum PushStatus {
 impl Hold {
     /// Creates the hold for a state that an apply could not save to a backend. `push` is the command that pushes `file`.
     pub fn unsaved_in_backend(task: &str, run: RunId, agent: &impl std::fmt::Display, file: &str, push: &str) -> Self {
-        let description =
-            format!("an apply could not save its state, so the stored state is stale. The state is in {file} on {agent}");
+        let description = format!(
+            "an apply could not save its state, so the stored state is stale. The state is in {file} on {agent}"
+        );
         let hold = Self::new(task, Reason::UnsavedState, format!("{description}. {RETRYING}")).with_run(run, &agent);
         Self {
             command: format!("{push} && {}", hold.command),
@@ -50,7 +51,9 @@ impl Hold {
                 description: description.to_owned(),
                 command: self.command.rsplit_once(" && ")?.0.to_owned(),
             }),
-            None => [CONFLICTS, IMPOSSIBLE].iter().any(|words| self.text.contains(words)).then_some(PushStatus::Abandoned),
+            None => {
+                [CONFLICTS, IMPOSSIBLE].iter().any(|words| self.text.contains(words)).then_some(PushStatus::Abandoned)
+            }
         };
         let push = Unencoded(self.push.0.clone().or_else(from_text));
         Self { push, ..self }
@@ -63,7 +66,9 @@ impl Hold {
 
     /// Describes [`Self::unsaved_in_backend`] for an operator who lets the leader push the file.
     pub fn describe_push(&self) -> Option<String> {
-        self.describe_with("The leader keeps trying to push the file, and releases the task once the backend accepts it")
+        self.describe_with(
+            "The leader keeps trying to push the file, and releases the task once the backend accepts it",
+        )
     }
 
     /// Like [`Self::describe_push`], while the agent that has the file does not respond. It may only be rebooting.

@@ -153,22 +153,19 @@ fn unsaved_summary(task: &str, unsaved_record: &UnsavedStateRecord, index: &Stat
         text: if index.orphans_of(unsaved_record).is_some() {
             conflict_text(task, unsaved_record)
         } else {
-            unsaved_record.describe_with_advice(task)
+            format!("{}; review the file first", unsaved_record.describe(task))
         },
         command: unsaved_record.push_command(task),
         orphaned: Unencoded(index.orphans_of(unsaved_record).cloned()),
     }
 }
 
-/// Returns the advice for an unsaved state that conflicts with the stored one. Like
-/// [`UnsavedStateRecord::describe_with_advice`], it ends with the command.
+/// Returns the advice for an unsaved state that conflicts with the stored one.
 fn conflict_text(task: &str, unsaved_record: &UnsavedStateRecord) -> String {
     format!(
         "{}, and the stored state has changed since. Import or delete any orphaned resources, then run `{}`. \
-         Only if you intend to replace the stored state, on {} run: {}",
+         Push the file only if you intend to undo that change",
         unsaved_record.describe(task),
         crate::hold::dismiss_command(task),
-        unsaved_record.agent,
-        unsaved_record.push_command(task)
     )
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
 
+use super::report::RunEvent;
 use crate::extensible;
 use crate::resource_changes::ResourceChanges;
 use crate::task::RunId;
@@ -21,6 +22,19 @@ pub struct DriftState {
     pub detected: Option<DetectedDrift>,
     /// The error, if the check failed. In that case, `detected` is from the previous check.
     pub error: Option<String>,
+    /// The run that corrected the drift that the check had detected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub corrected: Option<Correction>,
+}
+
+/// A run that corrected drift.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Correction {
+    /// The run.
+    pub run: RunId,
+    /// When it finished.
+    #[serde(with = "extensible::time")]
+    pub at: DateTime<Local>,
 }
 
 /// Drift that a check detected.
@@ -48,17 +62,21 @@ impl DriftState {
         // Truncate to the stored precision, so that the next leader reports the same time.
         let at = at.trunc_subsecs(6);
         let previous_drift = previous.and_then(|previous| previous.detected.clone());
-        match check_result {
-            Ok(None) => Self { checked_at: at, detected: None, error: None },
+        let (detected, error) = match check_result {
+            Ok(None) => (None, None),
             Ok(Some(text)) => {
                 let since = previous_drift.map_or(at, |drift| drift.since);
-                Self {
-                    checked_at: at,
-                    detected: Some(DetectedDrift { since, run, text, resources: None }),
-                    error: None,
-                }
+                (Some(DetectedDrift { since, run, text, resources: None }), None)
             }
-            Err(error) => Self { checked_at: at, detected: previous_drift, error: Some(error) },
+            Err(error) => (previous_drift, Some(error)),
+        };
+        Self { checked_at: at, detected, error, corrected: None }
+    }
+
+    /// Records that the resources match their definition after this run, which corrects any detected drift.
+    pub(super) fn record_correction(&mut self, run: &RunEvent) {
+        if self.detected.take().is_some() {
+            self.corrected = Some(Correction { run: run.id, at: run.end_time.trunc_subsecs(6) });
         }
     }
 }
@@ -80,6 +98,6 @@ mod tests {
         let failed = DriftState::after_check(Some(&second), Err("no".to_owned()), run(3), at(3));
         assert_eq!((failed.detected.as_ref(), failed.error.as_deref()), (Some(&found), Some("no")));
         let gone = DriftState::after_check(Some(&failed), Ok(None), run(4), at(4));
-        assert_eq!(gone, DriftState { checked_at: at(4), detected: None, error: None });
+        assert_eq!(gone, DriftState { checked_at: at(4), detected: None, error: None, corrected: None });
     }
 }

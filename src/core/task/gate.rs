@@ -161,7 +161,7 @@ impl<'g> Gate<'g> {
                     "the leader's configuration files must define {}, which the task references",
                     missing.join(" and ")
                 );
-                ObstacleKind::Undefined.cleared_by("quorate reload", text)
+                ObstacleKind::Undefined.cleared_by(super::RELOAD_COMMAND, text)
             }),
             self.scheduler
                 .blocks

@@ -170,8 +170,7 @@ impl History {
             success.instances.iter_mut().for_each(BTreeSet::clear);
             self.set_applied(basis);
             if let Some(drift) = &mut self.saved.drift {
-                // The run corrected all drift.
-                drift.detected = None;
+                drift.record_correction(&event);
                 drift.error = None;
             }
         }
@@ -344,7 +343,7 @@ impl History {
     /// Records a run that was not needed, because the resources already match `basis`.
     pub(super) fn record_unneeded(&mut self, event: RunEvent, basis: AttemptBasis) {
         self.saved.attempts.add_run(&event, None);
-        self.saved.drift.iter_mut().for_each(|drift| drift.detected = None);
+        self.saved.drift.iter_mut().for_each(|drift| drift.record_correction(&event));
         self.saved.last_success.fingerprint = basis.fingerprint;
         self.record_skipped(event);
         self.confirm_applied(basis);
@@ -380,7 +379,7 @@ pub(super) fn truncate_error(text: String, max: usize) -> String {
         return text;
     }
     let start = text.ceil_char_boundary(text.len() - max);
-    format!("(the first {start} bytes are omitted) {}", &text[start..])
+    format!("{}{start} bytes are omitted) {}", super::report::TRUNCATED, &text[start..])
 }
 
 /// Formats an event's error as CTS does: the retries, latest first, without the first attempt. If there was no retry,

@@ -8,8 +8,9 @@ use quorate_proto::MemberId;
 
 use super::gate::Gate;
 use super::holds::{Holds, PushProgress};
+use super::obstacle::with_outlook;
 use super::task_state::TaskState;
-use super::{Obstacle, ObstacleKind, RunKind, Tag, retry_command};
+use super::{FailureNotes, Obstacle, ObstacleKind, RunKind, Tag, retry_command};
 
 /// A task's next step. It is derived from the scheduler's state, and never stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct Next {
     pub command: Option<String>,
     /// The agent that the command makes the leader, if it transfers leadership.
     pub successor: Option<MemberId>,
+    /// Set if the text starts with that of [`ObstacleKind::Failed`].
+    pub failure: Option<FailureNotes>,
 }
 
 /// What happens next to a task.
@@ -73,16 +76,48 @@ impl Next {
             text: obstacle.text.clone(),
             command: obstacle.command().map(str::to_owned),
             successor: None,
+            failure: obstacle.failure.clone(),
         }
+    }
+
+    /// Returns the step to advise for one of a task's obstacles: the task's `next` step if the obstacle is its cause or
+    /// it comes [before an override](Tag::BeforeOverride), and otherwise the obstacle's own, unless that would be refused.
+    pub fn for_obstacle(obstacle: &Obstacle, next: Option<&Self>) -> Self {
+        let own = Self::wait_for(obstacle);
+        let Some((next, cause)) = next.and_then(|next| Some((next, next.cause?))) else { return own };
+        if cause == obstacle.kind {
+            next.clone()
+        } else if obstacle.kind == ObstacleKind::Guard && cause.has(Tag::BeforeOverride) {
+            Self { text: format!("{}. Apart from that, {}", own.text, next.text), failure: None, ..next.clone() }
+        } else if cause.has(Tag::RefusesRuns) && obstacle.kind.has(Tag::AsksForRun) {
+            Self { at: None, command: None, ..own }
+        } else {
+            own
+        }
+    }
+
+    /// Returns the text, and whether a retry is pending.
+    pub fn full_text(&self) -> String {
+        with_outlook(&self.text, self.failure.as_ref())
+    }
+
+    /// Appends to the text.
+    pub(super) fn with_sentence(mut self, sentence: &str) -> Self {
+        self.text.extend([". ", sentence]);
+        if let Some(FailureNotes { detail, .. }) = &mut self.failure {
+            detail.extend([if detail.is_empty() { "" } else { ". " }, sentence]);
+        }
+        self
     }
 
     /// Returns the cause with this step's advice, for use in a message.
     pub fn as_obstacle(&self) -> Option<Obstacle> {
         let kind = self.cause?;
+        let text = self.full_text();
         Some(match (self.actor, &self.command, self.at) {
-            (Actor::Operator, Some(command), _) => kind.cleared_by(command, &self.text),
-            (_, _, Some(at)) => kind.until(at, &self.text),
-            _ => kind.self_clearing(&self.text),
+            (Actor::Operator, Some(command), _) => kind.cleared_by(command, text),
+            (_, _, Some(at)) => kind.until(at, text),
+            _ => kind.self_clearing(text),
         })
     }
 
@@ -124,8 +159,8 @@ pub(super) fn decide(task: &TaskState, gate: Gate<'_>) -> Next {
             }
             _ => continue,
         };
-        let text = format!("{}. Task '{name}' {problem}", next.text);
-        return Next { actor: Actor::Operator, text, command: Some(command), ..next };
+        let next = next.with_sentence(&format!("Task '{name}' {problem}"));
+        return Next { actor: Actor::Operator, command: Some(command), ..next };
     }
     next
 }
@@ -145,6 +180,7 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
             text: text.to_owned(),
             command: None,
             successor: None,
+            failure: None,
         };
     };
     let wait = Next::wait_for(&cause);
@@ -163,8 +199,8 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
             let delay = task.blocking_obstacles(RunKind::Apply).next().cloned().or_else(|| task.progress());
             // A request would only join the queue.
             if let Some(queued) = delay.as_ref().filter(|delay| delay.kind == ObstacleKind::Queued) {
-                let text = format!("{}. The retry is queued: {}", wait.text, queued.text);
-                return Next { action: NextAction::Retry, at: None, actor: Actor::Agent, text, command: None, ..wait };
+                let wait = wait.with_sentence(&format!("The retry is queued: {}", queued.text));
+                return Next { action: NextAction::Retry, at: None, actor: Actor::Agent, command: None, ..wait };
             }
             let (action, at, actor) = match task.schedule.next {
                 Some(tick) if retry_at.is_none_or(|retry_at| tick < retry_at) => {

@@ -70,7 +70,7 @@ obstacles! {
     /// The task needs the outputs of a task that has not stored any.
     NoOutputs = "no-outputs", stops DEVICE_RUNS, waiver None, Delay, [EndsWait];
     /// The task's first apply is waiting for an earlier task's first successful run.
-    EarlierTask = "earlier-task", stops APPLIES, waiver None, Delay, [EndsWait];
+    EarlierTask = "earlier-task", stops APPLIES, waiver None, Delay, [EndsWait, MayStall];
     /// `min_instances`, `max_change_percent` or the default guard rejects the current inputs.
     Guard = "guard", stops REGULAR_RUNS, waiver AcceptLoss, Delay, [AsksForRun, RefusesRuns];
     /// The task failed too many times in a row.
@@ -95,7 +95,7 @@ obstacles! {
     /// A plan is awaiting approval.
     Approval = "approval", stops NONE, waiver None, Delay, [Decision];
     /// No member can execute the run. The scheduler keeps retrying.
-    NoExecutor = "no-executor", stops NONE, waiver None, Delay, [];
+    NoExecutor = "no-executor", stops NONE, waiver None, Delay, [MayStall];
     /// The task has a running process.
     Running = "running", stops NONE, waiver None, Delay, [];
     /// The last apply hit a state lock that does not belong to a lost run, or that could not be released.
@@ -143,6 +143,8 @@ pub enum Tag {
     Decision,
     /// A caller stops waiting for its run if an operator must act. Other kinds are intended, or tend to clear.
     EndsWait,
+    /// The obstacle refuses no request, but may never clear by itself.
+    MayStall,
     /// An operator must upgrade an agent or change its files, even if the obstacle has no command.
     NeedsChange,
     /// The obstacle keeps the task out of sync while its runs continue.
@@ -208,6 +210,11 @@ impl ObstacleKind {
         self.row().wait
     }
 
+    /// Whether such an obstacle may last for hours. A request for a run that it blocks is rejected instead of queued.
+    pub fn is_long_lived(self, needs_operator: bool) -> bool {
+        needs_operator || self.wait_kind() == WaitKind::Intentional || self == Self::ClusterVersion
+    }
+
     /// Creates an obstacle that clears at `time`.
     pub fn until(self, time: DateTime<Local>, text: impl Into<String>) -> Obstacle {
         Obstacle { clears_when: ClearsWhen::At(time), ..self.self_clearing(text) }
@@ -221,6 +228,7 @@ impl ObstacleKind {
             clears_when: ClearsWhen::Automatic,
             suggests_rollback: false,
             alerts_when_overdue: false,
+            failure: None,
         }
     }
 
@@ -243,6 +251,23 @@ pub struct Obstacle {
     pub suggests_rollback: bool,
     /// Whether the obstacle needs attention only after `warn_behind`, because it often clears without its command.
     pub alerts_when_overdue: bool,
+    /// Set for [`ObstacleKind::Failed`].
+    pub failure: Option<FailureNotes>,
+}
+
+/// What is known about a failed run, for screens that already show that it failed or when it is retried.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FailureNotes {
+    /// What the text says besides that the run failed.
+    pub detail: String,
+    /// Whether a retry is pending, although the obstacle has a command. The text leaves that out.
+    pub is_retried: bool,
+}
+
+/// Completes a text for a reader who is not shown the time of the retry.
+pub(super) fn with_outlook(text: &str, failure: Option<&FailureNotes>) -> String {
+    let is_retried = failure.is_some_and(|failure| failure.is_retried);
+    if is_retried { format!("{text}. It is retried automatically") } else { text.to_owned() }
 }
 
 /// How an obstacle clears.
@@ -277,13 +302,19 @@ impl Obstacle {
         self.kind.wait_kind() == WaitKind::Intentional
     }
 
-    /// Whether the obstacle may last for hours. A request for a run that it blocks is rejected instead of queued.
+    /// Whether the obstacle [may last for hours](ObstacleKind::is_long_lived).
     pub fn is_long_lived(&self) -> bool {
-        matches!(self.clears_when, ClearsWhen::OperatorAction { .. } | ClearsWhen::TaskChanges)
-            || self.is_intentional()
-            || self.kind == ObstacleKind::ClusterVersion
+        self.kind.is_long_lived(matches!(self.clears_when, ClearsWhen::OperatorAction { .. } | ClearsWhen::TaskChanges))
+    }
+
+    /// Returns the text, and whether a retry is pending.
+    pub fn full_text(&self) -> String {
+        with_outlook(&self.text, self.failure.as_ref())
     }
 }
+
+/// The command that makes an agent read its configuration files again.
+pub const RELOAD_COMMAND: &str = "quorate reload";
 
 /// Returns the command that runs a task again. Unlike `task run`, it overrides no guard in the CLI of 0.8.0 either.
 pub fn retry_command(task: &str) -> String {
@@ -297,7 +328,7 @@ impl fmt::Display for Obstacle {
         if self.kind == ObstacleKind::Guard || !self.text.contains(self.kind.name()) {
             write!(f, "{}: ", self.kind.name())?;
         }
-        f.write_str(&self.text)?;
+        f.write_str(&self.full_text())?;
         self.command().map_or(Ok(()), |command| write!(f, ". To continue, run: {command}"))
     }
 }

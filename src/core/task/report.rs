@@ -354,10 +354,13 @@ pub const EVENTS_SHOWN: usize = 5;
 /// cause.
 pub const ERROR_MAX: usize = 4 * 1024;
 
-/// Starts the text of the `failed` obstacle. The CLI omits it beside the status *failing*, also for released agents.
-pub const LAST_RUN_FAILED: &str = "the last run failed";
-/// What the obstacle of a failed task adds if a retry is pending.
-pub const RETRIED: &str = ". It is retried automatically";
+// A stored error is one text, which `error_summary` reads. Its writers share these parts with that reader.
 
+/// Starts a stored error whose beginning was cut off.
+pub const TRUNCATED: &str = "(the first ";
+/// Stands between a program's name and its exit status.
+pub const FAILED_WITH: &str = " failed with ";
+/// Replaces the exit status of a Terraform step that a signal ended.
+pub const TERMINATED: &str = "terminated by signal ";
 /// Stands for an earlier retry's error that equals the latest one, if there is no room to repeat it.
 pub const SAME_ERROR: &str = "the same error";

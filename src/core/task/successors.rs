@@ -45,15 +45,14 @@ impl Successors {
         } else {
             String::new()
         };
+        let sentence = format!(
+            "It last succeeded on {other}, and has since failed only on {leader}. A leadership transfer moves all tasks \
+             to {successor}{deadline}"
+        );
         Some(Next {
-            text: format!(
-                "{}. It last succeeded on {other}, and has since failed only on {leader}. A leadership transfer moves \
-                 all tasks to {successor}{deadline}",
-                step.text
-            ),
             command: Some(format!("quorate step-down -to {successor}")),
             successor: Some(successor.clone()),
-            ..step.clone()
+            ..step.clone().with_sentence(&sentence)
         })
     }
 

@@ -64,18 +64,25 @@ pub struct LockAdvice {
     pub text: String,
     /// The command that releases the lock, if that needs one, and then retries the task.
     pub command: String,
+    /// The command that only releases the lock. Releases up to 0.8.0 have it only as a part of `command`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
 }
 
 impl LockAdvice {
     /// Creates the advice for a lock that this command releases, or that expires by itself.
     pub fn new(task: &str, text: String, release_command: Option<&str>) -> Self {
-        let release = release_command.map(|command| format!("{command} && ")).unwrap_or_default();
-        Self { text, command: format!("{release}quorate task retry {task}") }
+        let prefix = release_command.map(|command| format!("{command} && ")).unwrap_or_default();
+        Self {
+            text,
+            command: format!("{prefix}quorate task retry {task}"),
+            release: release_command.map(str::to_owned),
+        }
     }
 
-    /// Returns the command that only releases the lock. Earlier releases follow it with `task run`.
-    pub fn release_command(&self, task: &str) -> Option<&str> {
-        ["retry", "run"].iter().find_map(|verb| self.command.strip_suffix(&format!(" && quorate task {verb} {task}")))
+    /// Returns the command that only releases the lock, if that needs one.
+    pub fn release_command(&self) -> Option<&str> {
+        self.release.as_deref().or_else(|| Some(self.command.rsplit_once(" && ")?.0))
     }
 }
 

@@ -3,7 +3,7 @@
 //! As in CTS, the error of a retried run quotes each retry, latest first, and omits the first attempt. Releases up to
 //! 0.5 stored a long error without its beginning, and therefore without its latest retries.
 
-use quorate_core::task::report::SAME_ERROR;
+use quorate_core::task::report::{SAME_ERROR, TRUNCATED};
 
 const PREFIX: &str = "retry attempt #";
 const SEPARATOR: &str = "': retry attempt #";
@@ -31,7 +31,7 @@ impl<'a> Attempts<'a> {
         let retries = retries.into_iter().map(|retry| if retry == SAME_ERROR { latest } else { retry }).collect();
         let latest_retry =
             quoted.split(' ').next().and_then(|number| number.parse::<u16>().ok()).map_or(0, usize::from);
-        Self { latest, latest_retry, retries, is_truncated: error.starts_with(super::TRUNCATION_PREFIX) }
+        Self { latest, latest_retry, retries, is_truncated: error.starts_with(TRUNCATED) }
     }
 }
 

@@ -107,7 +107,7 @@ fn report() -> TaskReport {
         }),
         grace: Duration::ZERO,
         timeout: None,
-        drift: Some(DriftState { checked_at: time, detected: None, error: None }),
+        drift: Some(DriftState { checked_at: time, detected: None, error: None, corrected: None }),
         agent: None,
         stale_sites: Vec::new(),
         conflicts: Vec::new(),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_core::definition::FailedServices;
 use quorate_core::rules::Rules;
 use quorate_core::task::StartAttempt;
+use quorate_core::task::report::FAILED_WITH;
 use quorate_guardian::{Exit, ExitCause, Spawn};
 use quorate_terraform::directory::Directory;
 use tracing::warn;
@@ -71,7 +72,7 @@ impl CommandRun<'_> {
                 Ok(())
             }
             (ExitCause::Natural, exit) => {
-                Err(AttemptError::Failed(result.with_tail(&format!("{program} failed with {exit}"))))
+                Err(AttemptError::Failed(result.with_tail(&format!("{program}{FAILED_WITH}{exit}"))))
             }
             (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => Ok(()),
             (cause, _) => Err(AttemptError::Interrupted(cause.to_string())),

@@ -130,7 +130,7 @@ impl<'a> MachineCheck<'a> {
         template::local_errors(templates, &self.env)
             .into_iter()
             .next()
-            .map_or(Ok(()), |reason| Err(MachineError::Template(reason)))
+            .map_or(Ok(()), |error| Err(MachineError::Template(error.to_string())))
     }
 }
 

@@ -3,6 +3,7 @@
 use quorate_core::plan::{Strictness, TerraformPlan};
 use quorate_core::revision::Digest;
 use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, TerraformCommand, TerraformCommandOutput};
+use quorate_core::task::report::FAILED_WITH;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_guardian::Exit;
 use quorate_terraform::run::needs_init;
@@ -98,7 +99,7 @@ impl ManualRunner<'_> {
         let outcome = if command.is_success_code(exit_code) {
             Outcome::Success
         } else {
-            Outcome::Failure(format!("terraform {} failed with {}", command.name(), result.exit))
+            Outcome::Failure(format!("terraform {}{FAILED_WITH}{}", command.name(), result.exit))
         };
         Ok((outcome, ManualResult::Output(output)))
     }

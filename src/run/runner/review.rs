@@ -12,6 +12,7 @@ use quorate_core::plan::actions::summary_text;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{CONTENT_MAX, StateResponse, UNSPLIT_MAX};
+use quorate_core::task::report::FAILED_WITH;
 use quorate_guardian::Exit;
 use quorate_terraform::PLAN_FILE;
 use quorate_terraform::directory::Directory;
@@ -299,7 +300,7 @@ impl PlanReview<'_> {
         if result.exit == Exit::Code(0) {
             return Ok(());
         }
-        let text = format!("the policy rejected the plan: {program} failed with {}", result.exit);
+        let text = format!("the policy rejected the plan: {program}{FAILED_WITH}{}", result.exit);
         Err(AttemptError::Failed(result.with_tail(&text)))
     }
 }

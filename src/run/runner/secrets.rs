@@ -293,12 +293,9 @@ impl Environment {
     ) -> Result<(RunSecrets, impl Send + Sync + use<>), AttemptError> {
         let run_as = spec.run.run_as.clone();
         let account = blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
-        let templates = self.templates(spec, &quorate_terraform::Settings::default());
-        let values = self
-            .resolver
-            .render(&templates)
-            .await
-            .map_err(|cause| AttemptError::Failed(cause.to_string().replacen("task \"", "inventory \"", 1)))?;
+        let templates =
+            RunTemplates { is_inventory: true, ..self.templates(spec, &quorate_terraform::Settings::default()) };
+        let values = self.resolver.render(&templates).await.map_err(AttemptError::failed)?;
         let RunValues { mut rendered, leases, .. } = values;
         rendered.secrets.extend(named_secrets(&rendered.texts.settings, &rendered.texts.run_env));
         let data_mask = Mask::new(&rendered.secrets).map_err(AttemptError::failed)?;
@@ -321,7 +318,13 @@ impl Environment {
                 (settings, work.variables.clone())
             }
         };
-        RunTemplates { task: spec.name.to_string(), settings, variables, run_env: self.env_of(spec).set }
+        RunTemplates {
+            task: spec.name.to_string(),
+            is_inventory: false,
+            settings,
+            variables,
+            run_env: self.env_of(spec).set,
+        }
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::OPTIONAL_ADVICE;
 use super::functions::{self, is_truthy};
 use super::parse::{Arm, Call, Command, Node, Operand, Pipeline, Term};
 use super::{Lookup, TEXT_MAX, WriteData};
@@ -27,6 +26,8 @@ pub(super) enum EvalError {
     NeedsLookup(Lookup),
     /// Evaluation failed. The message never contains a value.
     Failed(String),
+    /// An environment variable or a Consul key does not exist.
+    Missing(String),
 }
 
 impl From<String> for EvalError {
@@ -313,7 +314,7 @@ impl<'a> Evaluator<'a> {
         Ok(item)
     }
 
-    fn index(&mut self, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
+    fn index(&mut self, arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
         let mut arguments = arguments.into_iter();
         let mut item = arguments.next().unwrap_or_default();
         for key in arguments {
@@ -329,10 +330,10 @@ impl<'a> Evaluator<'a> {
         Ok(item)
     }
 
-    fn compute(call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
+    fn compute(call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
         let values: Vec<&Value> = arguments.iter().map(|item| &item.value).collect();
         if call.function.inspects_only() {
-            return call.function.apply(&values).map(TrackedValue::plain);
+            return Ok(TrackedValue::plain(call.function.apply(&values)?));
         }
         arguments.iter().try_for_each(Self::check_present)?;
         let mut result = TrackedValue::plain(call.function.apply(&values)?);
@@ -379,16 +380,18 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Checks that a value exists. Go would print nothing or `<no value>`, and Terraform would apply that.
-    fn check_present(item: &TrackedValue) -> Result<(), String> {
+    fn check_present(item: &TrackedValue) -> Result<(), EvalError> {
         match &item.missing {
-            Some(MissingValue::Variable(name)) => Err(format!(
-                "the agent's environment has no variable {name}: set it, or use `envOrDefault` {OPTIONAL_ADVICE}"
-            )),
-            Some(MissingValue::Key(path)) => {
-                Err(format!("there is no key {path:?} in Consul: set it, or use `keyOrDefault` {OPTIONAL_ADVICE}"))
+            Some(MissingValue::Variable(name)) => Err(EvalError::Missing(format!(
+                "the agent's environment has no variable {name}: set it, or use `envOrDefault` if it is optional"
+            ))),
+            Some(MissingValue::Key(path)) => Err(EvalError::Missing(format!(
+                "there is no key {path:?} in Consul: set it, or use `keyOrDefault` if it is optional"
+            ))),
+            Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path).into()),
+            Some(MissingValue::Dot) => {
+                Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path).into())
             }
-            Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path)),
-            Some(MissingValue::Dot) => Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path)),
             None => Ok(()),
         }
     }

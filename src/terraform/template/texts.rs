@@ -82,6 +82,8 @@ impl Templated for Settings {
 pub struct RunTemplates {
     /// Name of the task.
     pub task: String,
+    /// Whether that is the name of an inventory, whose program runs like a command.
+    pub is_inventory: bool,
     /// The driver settings, with only the task's providers.
     pub settings: Settings,
     /// The task's variables, as literals or templates.
@@ -130,7 +132,7 @@ impl RunTemplates {
 impl Templated for RunTemplates {
     fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         self.settings.visit_strings(visit)?;
-        let block = format!("task {:?}", self.task);
+        let block = format!("{} {:?}", if self.is_inventory { "inventory" } else { "task" }, self.task);
         let location = |key: String| TextLocation { block: block.clone(), key };
         for (name, text) in self.variables.iter_mut().filter(|(_, text)| is_template_variable(text)) {
             visit_string(&location(format!("variables.{name}")), text, visit)?;

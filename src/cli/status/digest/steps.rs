@@ -1,8 +1,7 @@
 //! The commands to run next, which close a screen.
 
-use quorate_api::bodies::SummaryStatus;
+use quorate_api::bodies::{StepBody, StepEffect, SummaryStatus};
 use quorate_core::task::ObstacleKind;
-use quorate_core::task::next::Actor;
 
 use super::Digest;
 use crate::cli::color::{Style, clean};
@@ -15,38 +14,30 @@ const REPEATS_MAX: usize = 2;
 /// An operator who has fixed the cause would not wait this long for the next retry.
 const LONG_BACKOFF: chrono::TimeDelta = chrono::TimeDelta::minutes(2);
 
-struct Step<'a> {
-    /// The start of a sentence that the task's name completes.
-    purpose: &'static str,
-    task: &'a str,
-    command: String,
-}
-
-impl Step<'_> {
-    /// The command without the task's name at its end.
-    fn stem(&self) -> Option<&str> {
-        self.command.strip_suffix(self.task)?.strip_suffix(' ')
-    }
-}
-
 /// Renders a paragraph with the steps for these tasks. Empty if there are none.
 pub(in crate::cli) fn render(rows: &[Digest<'_>], view: View) -> String {
-    let mut groups: Vec<Vec<Step<'_>>> = Vec::new();
-    for step in rows.iter().flat_map(steps) {
-        match groups.iter_mut().find(|group| group[0].purpose == step.purpose && group[0].stem() == step.stem()) {
-            Some(group) if group.iter().any(|other| other.command == step.command) => {}
-            Some(group) => group.push(step),
-            None => groups.push(vec![step]),
+    let mut groups: Vec<(StepBody, Vec<StepBody>)> = Vec::new();
+    for (task, step) in rows.iter().flat_map(|row| steps(row).into_iter().map(|step| (&row.task.name, step))) {
+        let general = for_any_task(&step, task);
+        match groups.iter_mut().find(|(other, _)| *other == general) {
+            Some((_, group)) if group.iter().any(|other| other.command == step.command) => {}
+            Some((_, group)) => group.push(step),
+            None => groups.push((general, vec![step])),
         }
     }
-    let mut text = String::from(if groups.is_empty() { "" } else { "\n" });
-    for group in groups {
-        match group[0].stem().filter(|_| group.len() > REPEATS_MAX) {
-            Some(stem) => text.push_str(&line(&format!("{} a task", group[0].purpose), &format!("{stem} NAME"), view)),
-            None => text.extend(group.iter().map(|it| line(&format!("{} {}", it.purpose, it.task), &it.command, view))),
-        }
-    }
-    text
+    let steps =
+        groups.into_iter().flat_map(|(general, group)| if group.len() > REPEATS_MAX { vec![general] } else { group });
+    let text: String = steps.map(|step| line(&step.label, &step.command, view)).collect();
+    if text.is_empty() { text } else { format!("\n{text}") }
+}
+
+/// Replaces the task's name where the label or the command ends with it.
+fn for_any_task(step: &StepBody, task: &str) -> StepBody {
+    let replace = |text: &str, placeholder: &str| match text.rsplit_once(' ') {
+        Some((start, last)) if last == task => format!("{start} {placeholder}"),
+        _ => text.to_owned(),
+    };
+    StepBody { label: replace(&step.label, "a task"), command: replace(&step.command, "NAME"), ..step.clone() }
 }
 
 /// Renders a command after its purpose, or below it. The command is never wrapped, so that it can be copied.
@@ -58,59 +49,21 @@ fn line(purpose: &str, command: &str, view: View) -> String {
     view.field("", 0, Style::Plain, &purpose) + &view.labeled("", 2, Style::Heading, &[command])
 }
 
-fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
-    let task = row.task.name.as_str();
+fn steps(row: &Digest<'_>) -> Vec<StepBody> {
+    let task = &row.task.name;
     let mut steps = Vec::new();
     let is_retrying = row.obstacles.iter().any(|it| it.name == ObstacleKind::Retry);
     if row.error.is_some() && row.status == SummaryStatus::Failing || is_retrying {
-        let purpose = if row.is_output_hidden() {
-            "With an operate token or sudo, see the output of"
-        } else {
-            "To see the output of"
-        };
-        steps.push(Step { purpose, task, command: format!("quorate task logs {task}") });
+        let purpose = if row.is_output_hidden() { "With an operate token or sudo, see" } else { "To see" };
+        let command = format!("quorate task logs {task}");
+        steps.push(StepBody::new(StepEffect::Inspect, format!("{purpose} the output of {task}"), command));
     }
-    let plan_may_change = row.obstacles.iter().any(|it| it.name == ObstacleKind::Approval && it.command.is_none());
-    if row.needs_approval() && !plan_may_change {
-        steps.push(Step {
-            purpose: "To review and approve the plan of",
-            task,
-            command: format!("quorate task approve {task}"),
-        });
-    }
-    if row.task.unplaced.is_some() {
-        steps.push(Step {
-            purpose: "To find a member to start, label or undrain for",
-            task,
-            command: "quorate members".to_owned(),
-        });
-    }
-    for obstacle in &row.obstacles {
+    // The status or the pause notice explains these.
+    for obstacle in row.obstacles.iter().filter(|it| !it.name.is_any(&[ObstacleKind::Paused, ObstacleKind::Disabled])) {
         let advice = row.task.advice_for(obstacle);
-        let is_distant =
-            advice.at.as_deref().and_then(|at| time::parse(at, &row.now)).is_some_and(|at| at - row.now > LONG_BACKOFF);
-        let is_needed =
-            advice.actor == Actor::Operator || obstacle.command.is_some() || is_distant || advice.successor.is_some();
-        let Some(command) = advice.command.filter(|_| is_needed) else { continue };
-        let purpose = match advice.cause.and_then(|cause| cause.known()) {
-            _ if advice.successor.is_some() => "To try another leader for",
-            Some(ObstacleKind::Approval | ObstacleKind::Paused | ObstacleKind::Disabled) => continue,
-            Some(ObstacleKind::Guard) => {
-                steps.push(Step {
-                    purpose: "To preview the removals of",
-                    task,
-                    command: format!("quorate task inspect {task}"),
-                });
-                "To apply them to"
-            }
-            Some(ObstacleKind::Window) => "To override the window of",
-            Some(ObstacleKind::Held) => "After those checks, to release",
-            Some(ObstacleKind::Failed | ObstacleKind::Parked) => "After a fix, to retry",
-            Some(ObstacleKind::RevisionRejected) => "To roll back",
-            Some(ObstacleKind::NotRun | ObstacleKind::Cancelled) => "To run",
-            _ => "To unblock",
-        };
-        steps.push(Step { purpose, task, command });
+        let ends_at = advice.when.and_then(|when| time::parse(&when.at, &row.now));
+        let is_distant = ends_at.is_some_and(|at| at - row.now > LONG_BACKOFF);
+        steps.extend(advice.steps.into_iter().filter(|step| step.effect != StepEffect::Hasten || is_distant));
     }
     steps
 }

@@ -11,8 +11,8 @@ use quorate_api::bodies::{
 };
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK_HISTORY};
 use quorate_base::clock;
-use quorate_core::task::ObstacleKind;
 use quorate_core::task::report::RunResult;
+use quorate_core::task::{RunKind, Tag};
 use serde_json::json;
 
 use super::{Change, ChangeWorkflow, Report};
@@ -143,21 +143,20 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
     if task.schedule.is_some() && task.revision.is_none() && state == Some(ActivityState::Idle) {
         return Progress::Stalled(waiting("the task will run at its next scheduled time"));
     }
-    match (state, task.obstacles.iter().find(|it| is_long_lived(it))) {
+    match (state, task.obstacles.iter().find(|it| stalls_run(it))) {
         (Some(ActivityState::Idle | ActivityState::Waiting), Some(obstacle)) => {
-            blocked(&sync::with_commands(&task.advice_for(obstacle)))
+            blocked(&sync::with_steps(&task.advice_for(obstacle)))
         }
         (Some(ActivityState::Idle), None) => blocked(&format!("no run has applied it: quorate task show {name}")),
         _ => Progress::Pending,
     }
 }
 
-/// Whether an obstacle may keep a requested run waiting for hours.
-fn is_long_lived(obstacle: &ObstacleBody) -> bool {
-    use ObstacleKind::{ClusterVersion, EarlierTask, FilesWait, NoExecutor, Order, SourceFailing};
-    let needs_operator = obstacle.chosen || obstacle.command.is_some();
-    needs_operator && !obstacle.name.is_any(&[FilesWait, SourceFailing, Order])
-        || obstacle.name.is_any(&[ClusterVersion, NoExecutor, EarlierTask])
+/// Whether the run of a stored revision may wait for hours.
+fn stalls_run(obstacle: &ObstacleBody) -> bool {
+    obstacle.name.known().is_none_or(|kind| {
+        kind.has(Tag::MayStall) || kind.blocks(RunKind::Apply) && kind.is_long_lived(obstacle.command.is_some())
+    })
 }
 
 /// Rebuilds the lost response, except for its plan and IDs.

@@ -7,9 +7,11 @@ use crate::coordinator::state::State;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::registry::{Adoption, MISSING_BLOCK_ADVICE, PendingReloadBehavior, Task};
-use crate::task::{Obstacle, ObstacleKind, TaskName};
+use crate::task::{Obstacle, ObstacleKind, RELOAD_COMMAND, TaskName};
 
-const RELOAD_COMMAND: &str = "quorate reload";
+// What a message adds if its command discards the task's current definition.
+const DEPLOY_EFFECT: &str = ". Deploying the leader's files replaces the current revision, even a newer one";
+const DELETE_EFFECT: &str = ". Deleting the task stops its runs and leaves its resources unmanaged";
 
 /// Updates the scheduler with a task's revision, its revision-related obstacles, and whether a rollback could help.
 pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
@@ -170,18 +172,15 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
     // A CLI command can only apply the leader's configuration files.
     let subcommand = match state.registry.local_config().spec(name) {
         _ if agent != state.settings.local_id.as_str() => None,
-        None if task.is_file_defined() => Some("delete"),
+        None if task.is_file_defined() => Some(("delete", DELETE_EFFECT)),
         None if task.latest().is_some_and(|latest| latest.has_uploaded_module()) => None,
         Some(spec) if let Err(reason) = state.tasks.view().check_version(spec) => {
             return Some(kind.self_clearing(format!("{message}, and that also waits for an upgrade: {reason}")));
         }
-        _ => Some("deploy"),
+        _ => Some(("deploy", DEPLOY_EFFECT)),
     };
     Some(match subcommand {
-        Some(subcommand) => {
-            let command = format!("quorate task {subcommand} {name}");
-            kind.cleared_by(&command, message + side_effect(&command))
-        }
+        Some((subcommand, effect)) => kind.cleared_by(format!("quorate task {subcommand} {name}"), message + effect),
         None => kind
             .self_clearing(format!("{message}. Copy the files to each of these agents and run `quorate reload` there")),
     })
@@ -190,42 +189,33 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
 /// Holds a task until an operator chooses between its revision and the leader's configuration. `reason` completes the
 /// sentence "the configuration files ...".
 pub(super) fn hold_for_config_conflict(task: &TaskName, reason: &str, state: &mut State) {
-    let command = decision_command(task, state);
+    let (command, side_effect) = decision(task, state);
     let message = format!(
         "the configuration files on the leader, {}, {reason}. `{}` runs the task as shown by `quorate task show \
-         {task}`. Otherwise, make sure that these files are up to date{}",
+         {task}`. Otherwise, make sure that these files are up to date{side_effect}",
         state.settings.local_id,
         dismiss_command(task),
-        side_effect(&command),
     );
     let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, message) };
     state.change_holds(task, &HoldChange::Place(hold));
 }
 
-/// Returns a sentence to append to a message whose suggested command discards the task's current definition.
-fn side_effect(command: &str) -> &'static str {
-    match command.split(' ').nth(2) {
-        Some("delete") => ". Deleting the task stops its runs and leaves its resources unmanaged",
-        Some("deploy") => ". Deploying the leader's files replaces the current revision, even a newer one",
-        _ => "",
-    }
-}
-
 /// Updates the suggested command in an `OutdatedFiles` hold, which can change after a failover or reload.
 pub(super) fn refresh_hold_command(task: &TaskName, state: &mut State) {
     let has_stale_command =
-        |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
+        |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision(task, state).0;
     if state.registry.has(task) && state.tasks.view().task_holds(task).iter().any(has_stale_command) {
         hold_for_config_conflict(task, "differ from the revision, and it is unknown which is newer", state);
     }
 }
 
-/// Returns the command that resolves a task's hold in favor of this leader's configuration.
-fn decision_command(task: &TaskName, state: &State) -> String {
+/// Returns the command that resolves a task's hold in favor of this leader's configuration, and a sentence to append if
+/// that discards the task's current definition.
+fn decision(task: &TaskName, state: &State) -> (String, &'static str) {
     match state.registry.local_config().spec(task) {
-        Some(_) if state.registry.needs_reload(task) => RELOAD_COMMAND.to_owned(),
-        Some(_) => format!("quorate task deploy {task}"),
-        None if state.registry.entry(task).is_file_defined() => format!("quorate task delete {task}"),
-        None => dismiss_command(task),
+        Some(_) if state.registry.needs_reload(task) => (RELOAD_COMMAND.to_owned(), ""),
+        Some(_) => (format!("quorate task deploy {task}"), DEPLOY_EFFECT),
+        None if state.registry.entry(task).is_file_defined() => (format!("quorate task delete {task}"), DELETE_EFFECT),
+        None => (dismiss_command(task), ""),
     }
 }

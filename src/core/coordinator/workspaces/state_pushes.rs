@@ -111,7 +111,7 @@ pub(crate) fn handle_finished(run: RunId, outcome: &Outcome, result: Option<OneO
     let mut locked = None;
     let delay = match result {
         Some(OneOffResult::Manual(ManualResult::Unsaved(PushResult::Locked(lock)))) => {
-            locked = lock.release_command(&task).and_then(|command| hold.with_lock(&lock.text, command));
+            locked = lock.release_command().and_then(|command| hold.with_lock(&lock.text, command));
             retry_delay(&task, &lock.text, attempts)
         }
         Some(OneOffResult::Manual(ManualResult::Unsaved(result))) => handle_result(&task, hold, result, state),

@@ -92,7 +92,10 @@ fn a_legacy_history_is_read_whole_and_its_next_write_deletes_the_old_registers()
     {
         let mut leader = Leader { values: legacy::recorded(case), ..Leader::default() }.successor();
         let found = DetectedDrift { since: at(1), run: event(7).id, text: "x".to_owned(), resources: Some(created(3)) };
-        assert_eq!(leader.kept.drift, Some(DriftState { checked_at: at(1), detected: Some(found), error: None }));
+        assert_eq!(
+            leader.kept.drift,
+            Some(DriftState { checked_at: at(1), detected: Some(found), error: None, corrected: None })
+        );
         assert_eq!((leader.kept.count, leader.kept.last_success.fingerprint), (count, Some([7; 32])), "{case}");
         // The old registers have room only for the details of the latest runs.
         assert!(leader.kept.events.iter().take(24).cloned().eq((1..=count).rev().take(24).map(detailed)));

@@ -172,7 +172,7 @@ impl From<StoredDrift> for DriftState {
             text: finding.text,
             resources: None,
         });
-        Self { checked_at: from_unix_micros(stored.checked), detected: finding, error: stored.error }
+        Self { checked_at: from_unix_micros(stored.checked), detected: finding, error: stored.error, corrected: None }
     }
 }
 

@@ -445,9 +445,9 @@ fn an_unsaved_state_is_listed_until_it_is_pushed_or_dismissed() {
     };
     assert_eq!(
         summary.errored[1].text,
-        "task fw: a run on a1 (epoch 1) could not save its state (lineage a, serial 6); review the file, then on a1 \
-         run: quorate state push fw /w/errored.tfstate"
+        "task fw: a run on a1 (epoch 1) could not save its state (lineage a, serial 6); review the file first"
     );
+    assert_eq!(summary.errored[1].command, "quorate state push fw /w/errored.tfstate");
     world.finish();
     assert_eq!(world.push(state("a", 6, ""), false), StateResponse::Done);
     assert_eq!(world.document().unsaved_states.len(), 1);

@@ -11,10 +11,8 @@ use crate::hold::Hold;
 use crate::rollout::RolloutOrder;
 use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
-use crate::task::report::{
-    ActiveRun, Activity, ERROR_MAX, LAST_RUN_FAILED, RETRIED, RunEvent, RunResult, Status, TaskReport,
-};
-use crate::task::{Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, Tag, retry_command};
+use crate::task::report::{ActiveRun, Activity, ERROR_MAX, RunEvent, RunResult, Status, TaskReport};
+use crate::task::{FailureNotes, Next, Obstacle, ObstacleKind, RetryPolicy, RunKind, Tag, retry_command};
 
 const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel one with `quorate task cancel`, or raise \
                       `max_parallel`";
@@ -242,9 +240,10 @@ impl TaskState {
             return None;
         }
         let task = self.name();
-        let (kind, text) = match self.history.latest().map(|event| event.result) {
+        let result = self.history.latest().map(|event| event.result);
+        let (kind, headline) = match result {
             Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was canceled"),
-            Some(RunResult::Failure) => (ObstacleKind::Failed, LAST_RUN_FAILED),
+            Some(RunResult::Failure) => (ObstacleKind::Failed, "the last run failed"),
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run timed out"),
             _ if self.history.attempts().has_stale_run() => {
                 (ObstacleKind::StaleRun, "a run on a paused machine outlived the last success, and may have undone it")
@@ -256,28 +255,23 @@ impl TaskState {
         let suspect_revision = self.definition.revertible_revision.filter(|(_, created_at)| {
             kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.timestamp() < *created_at)
         });
-        let text = match suspect_revision {
-            Some((number, _)) => format!(
-                "{text}, and no run of revision {number} has succeeded (to roll back, run `quorate task \
-                 rollback {task}`)"
-            ),
-            None => text.to_owned(),
-        };
-        let text = match (&self.last_run.advice, self.history.latest()) {
-            (Some((run, advice)), Some(latest)) if latest.id == *run => format!("{text}. {advice}"),
-            _ => text,
-        };
+        let mut sentences = vec![headline.to_owned()];
+        sentences.extend(suspect_revision.map(|(number, _)| {
+            format!("No run of revision {number} has succeeded (to roll back, run `quorate task rollback {task}`)")
+        }));
+        if let (Some((run, advice)), Some(latest)) = (&self.last_run.advice, self.history.latest())
+            && latest.id == *run
+        {
+            sentences.push(advice.clone());
+        }
+        let needs_attention = kind == ObstacleKind::Failed && policy.failure_needs_attention();
+        let blocker = if needs_attention { self.retry_blocker() } else { None };
+        sentences.extend(blocker.map(|it| format!("A retry waits until the obstacle `{}` clears", it.kind.name())));
+        let text = sentences.join(". ");
         let command = retry_command(task);
         let obstacle = match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min()
         {
-            _ if kind == ObstacleKind::Failed && policy.failure_needs_attention() => {
-                let outlook = match self.retry_blocker() {
-                    Some(blocker) => format!(". A retry waits until the obstacle `{}` clears", blocker.kind.name()),
-                    None if self.has_retry() => RETRIED.to_owned(),
-                    None => String::new(),
-                };
-                kind.cleared_by(command, text + &outlook)
-            }
+            _ if needs_attention => kind.cleared_by(command, text),
             Some(next) => kind.until(next, text),
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
             None => kind.cleared_by(command, text),
@@ -285,7 +279,11 @@ impl TaskState {
         // The guard already needs attention.
         let is_guarded = self.kept_inputs().is_some() && obstacle.command().is_some();
         let obstacle = if is_guarded { kind.self_clearing(obstacle.text) } else { obstacle };
-        Some(Obstacle { suggests_rollback: suspect_revision.is_some(), ..obstacle })
+        let failure = (kind == ObstacleKind::Failed).then(|| FailureNotes {
+            detail: sentences[usize::from(result == Some(RunResult::Failure))..].join(". "),
+            is_retried: needs_attention && blocker.is_none() && self.has_retry(),
+        });
+        Some(Obstacle { suggests_rollback: suspect_revision.is_some(), failure, ..obstacle })
     }
 
     /// Whether a failed task is retried automatically when the cluster resumes or its window opens.

@@ -97,12 +97,11 @@ impl<'a> StateLock<'a> {
         let run = self.dir.run;
         // The command is not redacted. It contains no secrets, and must work even if a password matches one of its
         // words.
-        let command = advice.command;
         let text = run.mask().redact_text(&advice.text);
-        let line = format!("{text}: {command}");
+        let line = format!("{text}: {}", advice.command);
         run.log_message(&line);
         result.stderr.extend(format!("\n{line}\n").into_bytes());
-        let advice = LockAdvice { text, command };
+        let advice = LockAdvice { text, ..advice };
         self.dir.blocking_lock.get_or_init(|| advice.clone());
         if run.start.kind.applies() {
             self.update_usage(|usage| usage.blocked_by = Some(advice)).await;
