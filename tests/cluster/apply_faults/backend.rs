@@ -133,7 +133,7 @@ fn locked_apply(driver: &str) -> (Fixture, Arc<Mutex<Backend>>) {
     let task = net.wait_task(0, "the leader pushes the state", |task| task["next"]["action"] == "push-state");
     assert_eq!((&task["next"]["actor"], &task["next"]["command"]), (&json!("agent"), &Value::Null));
     let status = net.run(0, "status");
-    assert!(!status.contains("To continue") && !status.contains("state dismiss"), "{status}");
+    assert!(!status.contains("to release") && !status.contains("state dismiss"), "{status}");
     (net, backend)
 }
 
@@ -172,7 +172,7 @@ fn a_leader_that_gives_up_the_push_says_so_and_lists_the_choices() {
         let output = net.0.command(0, &command.split(' ').collect::<Vec<_>>());
         let shown = (stdout(&output) + &stderr(&output)).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(
-            shown.contains("`tofu -chdir=") && shown.contains("gives up the file") && !shown.contains("To continue"),
+            shown.contains("`tofu -chdir=") && shown.contains("gives up the file") && !shown.contains("to release"),
             "{shown}"
         );
     }
