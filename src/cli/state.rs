@@ -370,7 +370,8 @@ mod tests {
     }
 
     fn state() -> StateSummary {
-        let (path, command) = ("/w/errored-07.tfstate".to_owned(), String::new());
+        let path = "/w/errored-07.tfstate".to_owned();
+        let command = format!("quorate state push fw {path}");
         let aside = UnsavedStateSummary {
             lineage: "l".to_owned(),
             serial: 9,
@@ -411,6 +412,7 @@ mod tests {
 TASK  SERIAL  LINEAGE                               SIZE      WRITTEN   VERSIONS  LOCK
 fw    8       3f0c8b1e-2d7a-4c55-9e53-0b7f7d6e4a11  32.0 MiB  03:00:00  2         cts-01 (epoch 7)
     task fw: a run of cts-02 could not save its state
+    To replace the stored state with that file, on cts-02: quorate state push fw /w/errored-07.tfstate
 db    -       -                                     -         -         0         -
 ";
         assert_eq!(render_list(&[state(), empty], now, View::PIPED), expected);

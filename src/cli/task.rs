@@ -468,15 +468,15 @@ dns   yes      unknown     never                 running for 12s         ./dns  
     fn the_list_prints_a_long_wait_reason_below_its_task() {
         let (_, now) = sample();
         let mut tasks = sample_tasks().tasks;
-        let reasons = ["for the next leader", "waiting for the interrupted run of cts-01 (epoch 6)"];
+        let reasons = ["waiting for the next leader", "waiting for the interrupted run of cts-01 (epoch 6)"];
         for (task, reason) in tasks.iter_mut().zip(reasons) {
             task.activity.state = ActivityState::Waiting.into();
             task.activity.why = Some(reason.to_owned());
         }
         tasks[0].activity.until = None;
         let text = list_table(&tasks, now).render(View::PIPED);
-        assert!(text.contains("  waits for the next leader  ./web"), "{text}");
-        assert!(text.contains("failing\n    waits for the interrupted run of cts-01 (epoch 6), 7s left\n"), "{text}");
+        assert!(text.contains("  waiting for the next leader  ./web"), "{text}");
+        assert!(text.contains("failing\n    waiting for the interrupted run of cts-01 (epoch 6), 7s left\n"), "{text}");
     }
 
     #[test]

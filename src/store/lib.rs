@@ -4,8 +4,8 @@
 //!
 //! - *Durable on return:* [`Store::commit`] writes all changes in one transaction and returns after the fsync.
 //! - *Fail-stop:* after any error the store accepts no more changes (docs/internals/protocol.md, R6). After a failed
-//! fsync, the
-//!   next one may succeed without having written anything. Only a new process that rereads the file can trust it.
+//!   fsync, the next one may succeed without having written anything. Only a new process that rereads the file can
+//!   trust it.
 //! - *Verify before writing:* redb repairs a file in place on open. [`Store::open`] therefore first opens the file
 //!   through an in-memory overlay, verifies every page and record, and only then opens it for writing. A file that is
 //!   unrecognized, damaged or from a newer version is left untouched.

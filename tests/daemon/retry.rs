@@ -160,7 +160,7 @@ fn waiting_ends_if_an_earlier_task_is_not_retried_and_the_request_stays_pending(
         let output = site.command(0, &command.split(' ').collect::<Vec<_>>());
         let said = stderr(&output).split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(output.status.code(), Some(11), "{command}: {output:?}");
-        assert!(said.contains("request stays pending") && said.ends_with("run: quorate task retry fw"), "{said}");
+        assert!(said.contains("request stays pending") && said.ends_with(": quorate task retry fw"), "{said}");
     }
     sandbox.file("up", "");
     assert!(site.command(0, &["task", "retry", "-wait", "fw"]).status.success());

@@ -154,7 +154,7 @@ fn a_fenced_run_saves_its_state_locally_for_an_operator_to_push() {
     assert_eq!(cluster.ask(StateCaller::Agent(id("a1")), StateRequest::ReportUnsaved(aside)), StateResponse::Done);
     let shown = &cluster.summary().errored[0];
     assert_eq!((shown.lineage.as_str(), shown.serial, shown.epoch), (content.lineage.as_str(), content.serial, 6));
-    assert!(shown.text.contains(&format!("quorate state push edge {file}")), "{}", shown.text);
+    assert!(shown.command.ends_with(&format!("quorate state push edge {file}")), "{}", shown.command);
 
     let before = cluster.current();
     let push = |force: bool| {

@@ -1,4 +1,4 @@
-use chrono::Local;
+use chrono::DateTime;
 use quorate_core::task::{FailureNotes, retry_command};
 use serde_json::json;
 
@@ -17,7 +17,12 @@ fn failed() -> Obstacle {
 }
 
 fn retry() -> Next {
-    Next { action: NextAction::Retry, actor: Actor::Agent, at: Some(Local::now()), ..Next::wait_for(&failed()) }
+    Next {
+        action: NextAction::Retry,
+        actor: Actor::Agent,
+        at: Some(DateTime::UNIX_EPOCH.into()),
+        ..Next::wait_for(&failed())
+    }
 }
 
 fn commands(advice: &AdviceBody) -> Vec<(OpenEnum<StepEffect>, &str)> {

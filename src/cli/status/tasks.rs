@@ -15,7 +15,7 @@ use super::digest::Digest;
 use super::{summary, sync};
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
-const WAIT_REASON_CHARS_MAX: usize = 26;
+const WAIT_REASON_CHARS_MAX: usize = 28;
 
 /// A column of a task table. Each command and view selects its own from the same row.
 #[derive(Debug, Clone, Copy)]
@@ -157,12 +157,12 @@ pub(in crate::cli) fn format_run_duration(run: &ActiveRunBody, now: DateTime<Fix
     }
 }
 
-/// The reason for waiting, as part of a sentence that starts with the task.
+/// The reason for waiting, and the time that is left.
 fn wait_reason(activity: &Activity, now: DateTime<FixedOffset>) -> String {
     let reason = activity.why.as_deref().unwrap_or("?");
     let deadline = activity.until.as_deref().and_then(|text| time::parse(text, &now)).filter(|at| *at > now);
     let time_left = deadline.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now)));
-    format!("waits: {reason}{time_left}")
+    format!("{reason}{time_left}")
 }
 
 /// Formats a run's progress, with a leading comma.

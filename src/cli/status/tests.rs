@@ -1,6 +1,6 @@
 //! Tests of the status screen.
 
-use quorate_api::attention::{AttentionInputs, problems};
+use quorate_api::attention::{AttentionInputs, NO_LEADER, problems};
 use quorate_api::bodies::{
     ActivityState, AttentionKind, ClusterTaskBody, ClusterTasksBody, ObstacleBody, OpenEnum, ProblemBody, Quorum,
     SourceBody, SourceFaultBody, Subject, SyncState,
@@ -156,11 +156,11 @@ fn problems_come_first_with_their_reasons() {
     cluster.quorum.held = false;
     cluster.members.truncate(1);
     cluster.health.problems.clear();
-    let tasks = Err("no agent leads at the moment: 2 of 3 voters are down".to_owned());
+    let tasks = Err(NO_LEADER.to_owned());
     let expected = "\
 Cluster  edge is unavailable (no leader): 2 of 3 voters are down
 ALARM    two agents use the id cts-02
-Tasks    unknown: no agent leads at the moment
+Tasks    unknown: there is no leader
 
 MEMBER  STATE  FOR    VOTER  API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
@@ -210,7 +210,7 @@ fn bootstrapping_is_not_shown_as_quorum_loss_and_its_reason_appears_once() {
         details.formed = false;
         details.not_ready = Some(cluster.reason.clone());
     }
-    let tasks = Err(format!("no agent leads at the moment: {}", cluster.reason));
+    let tasks = Err(NO_LEADER.to_owned());
     let text = render(&cluster, &tasks, now, View::UNWRAPPED);
     assert!(text.starts_with("Cluster  edge has not formed yet (no leader): "), "{text}");
     assert_eq!(text.matches("the seed a:1").count(), 1, "{text}");
