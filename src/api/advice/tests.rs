@@ -49,7 +49,9 @@ fn a_guard_advises_a_pending_retry_instead_of_its_override() {
 #[test]
 fn a_run_that_would_be_refused_is_not_advised() {
     let next = Next::wait_for(&guard());
-    assert_eq!(obstacle_body("lb", &failed(), Some(&next)).advice(None).steps, []);
+    let body = obstacle_body("lb", &failed(), Some(&next));
+    assert_eq!(body.advice(None).steps, []);
+    assert_eq!(ObstacleBody { advice: None, ..body }.advice(Some(&next_body(&next))).steps, []);
 }
 
 #[test]
@@ -63,8 +65,9 @@ fn the_reason_mentions_a_retry_only_if_no_time_does() {
 }
 
 #[test]
-fn an_obstacle_without_advice_is_shown_with_its_text_and_command() {
-    let body = json!({"name": "guard", "text": "too few", "ends": "by-person", "command": OVERRIDE, "chosen": false});
+fn a_guard_of_the_previous_release_is_shown_with_its_text_and_a_command_that_overrides_it() {
+    let command = "quorate task run lb";
+    let body = json!({"name": "guard", "text": "too few", "ends": "by-person", "command": command, "chosen": false});
     let advice = serde_json::from_value::<ObstacleBody>(body).unwrap().advice(None);
     assert_eq!(advice.reason, "too few");
     assert_eq!(commands(&advice), [(StepEffect::Override.into(), OVERRIDE)]);

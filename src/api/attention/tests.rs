@@ -15,7 +15,7 @@ fn buffer_periods_and_closed_windows_do_not_need_attention() {
 fn an_intentional_wait_does_not_hide_an_obstacle_that_needs_attention() {
     let found = list(&json!({}), &[task("a", &[window(), by_person("guard", "a")])]);
     assert_eq!(found.len(), 1, "{found:?}");
-    assert_eq!(found[0].command.as_deref(), Some("quorate task run a"));
+    assert_eq!(found[0].command.as_deref(), Some("quorate task run -override-guard a"));
 }
 
 #[test]

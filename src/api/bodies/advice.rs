@@ -1,6 +1,6 @@
 //! The advice for an obstacle or a problem, which clients only print.
 
-use quorate_core::task::ObstacleKind;
+use quorate_core::task::{ObstacleKind, Tag};
 use serde::{Deserialize, Serialize};
 
 use super::open_enum::{OpenEnum, api_enum};
@@ -81,16 +81,23 @@ impl AdviceBody {
         until: Option<&String>,
         command: Option<&String>,
     ) -> Self {
-        let (effect, label) = match cause.and_then(OpenEnum::known) {
-            Some(ObstacleKind::Guard | ObstacleKind::Window) => (StepEffect::Override, "To override it"),
-            _ => (StepEffect::Resolve, "To continue"),
+        let step = |command: &String| match cause.and_then(OpenEnum::known) {
+            // On 0.8.0, `task run` needs no flag to override a guard.
+            Some(ObstacleKind::Guard) if !command.contains(" -override-guard ") => {
+                let command = command.replacen("task run ", "task run -override-guard ", 1);
+                StepBody::new(StepEffect::Override, "To override it", command)
+            }
+            Some(ObstacleKind::Guard | ObstacleKind::Window) => {
+                StepBody::new(StepEffect::Override, "To override it", command)
+            }
+            _ => StepBody::new(StepEffect::Resolve, "To continue", command),
         };
         Self {
             reason: text.to_owned(),
             detail: None,
             cause: cause.cloned(),
             when: until.map(|at| WhenBody { label: "continues".to_owned(), at: at.clone() }),
-            steps: Vec::from_iter(command.map(|command| StepBody::new(effect, label, command))),
+            steps: Vec::from_iter(command.map(step)),
         }
     }
 }
@@ -106,9 +113,13 @@ impl ObstacleBody {
     /// Returns the advice. `next` is the task's next step, which has the better `text` and `command` if there is none.
     pub fn advice(&self, next: Option<&NextBody>) -> AdviceBody {
         let name = Some(&self.name);
+        let is_refused = |cause: &OpenEnum<_>| cause.has(Tag::RefusesRuns) && self.name.has(Tag::AsksForRun);
         match (&self.advice, next) {
             (Some(advice), _) => advice.clone(),
             (None, Some(next)) if next.cause.as_ref() == name => next.advice(),
+            (None, Some(next)) if next.cause.as_ref().is_some_and(is_refused) => {
+                AdviceBody::from_fields(name, &self.text, None, None)
+            }
             (None, _) => AdviceBody::from_fields(name, &self.text, self.until.as_ref(), self.command.as_ref()),
         }
     }

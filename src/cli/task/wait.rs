@@ -149,7 +149,10 @@ fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
     let now = clock::wall().fixed_offset();
     for task in body.tasks.iter().filter(|task| !task.done) {
         lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
-        let obstacles = task.obstacles.iter().flat_map(|obstacle| {
+        // A guard's advice includes that of an obstacle which must clear first.
+        let included =
+            task.obstacles.iter().find_map(|it| it.advice.as_ref()?.cause.as_ref().filter(|cause| **cause != it.name));
+        let obstacles = task.obstacles.iter().filter(|it| Some(&it.name) != included).flat_map(|obstacle| {
             sync::format_advice(
                 &format!("obstacle: {}", obstacle.name),
                 &obstacle.advice(task.next.as_ref()),
