@@ -261,7 +261,7 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, view: View) 
         }
         for unsaved_state in &state.errored {
             table.note(Style::Bad, &unsaved_state.text, NOTE_LINES_MAX);
-            table.lines(Style::Bad, vec![push_line(unsaved_state)]);
+            table.lines(Style::Bad, vec![file_line(unsaved_state)]);
             for line in orphan_lines(unsaved_state) {
                 table.note(Style::Warn, &line, NOTE_LINES_MAX);
             }
@@ -300,7 +300,7 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) 
     }
     let mut text = table.render(view);
     for unsaved_state in &state.errored {
-        for line in [clean(&unsaved_state.text), push_line(unsaved_state)] {
+        for line in [clean(&unsaved_state.text), file_line(unsaved_state)] {
             text.extend([view.paint(Style::Bad, &line), "\n".to_owned()]);
         }
         text.extend(orphan_lines(unsaved_state).iter().map(|line| clean(line) + "\n"));
@@ -308,8 +308,13 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) 
     text
 }
 
-fn push_line(unsaved_state: &UnsavedStateSummary) -> String {
-    clean(&format!("To replace the stored state with that file, on {}: {}", unsaved_state.agent, unsaved_state.command))
+/// Offers the push, unless that would undo a later change.
+fn file_line(unsaved_state: &UnsavedStateSummary) -> String {
+    let UnsavedStateSummary { agent, path, command, orphaned, .. } = unsaved_state;
+    clean(&match orphaned.0 {
+        Some(_) => format!("The file is on {agent}: {path}"),
+        None => format!("To replace the stored state with that file, on {agent}: {command}"),
+    })
 }
 
 /// One line for each resource that only this unsaved state has.
@@ -394,6 +399,16 @@ mod tests {
             versions: vec![version(5, None), version(2, Some(6))],
             lock: Some(lock),
             errored: vec![aside],
+        }
+    }
+
+    #[test]
+    fn no_push_is_offered_that_would_undo_a_later_change() {
+        let (_, now) = sample();
+        let mut state = state();
+        state.errored[0].orphaned.0 = Some(quorate_core::state::Orphans::default());
+        for text in [render_history(&state, now, View::PIPED), render_list(&[state], now, View::PIPED)] {
+            assert!(text.contains("/w/errored-07.tfstate") && !text.contains("state push"), "{text}");
         }
     }
 
