@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use quorate_base::http_client::with_default_scheme;
+use quorate_base::secret::without_credentials;
 use reqwest::Url;
 
 use crate::cli::client_error::ClientError;
@@ -10,7 +11,7 @@ use crate::cli::client_error::ClientError;
 /// The address of an agent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Origin {
-    /// The address for display, with a scheme and without a trailing slash.
+    /// The address for display, with a scheme, and without credentials or a trailing slash.
     pub(super) display_address: String,
     /// The base URL for requests.
     pub(super) base: String,
@@ -24,10 +25,10 @@ impl Origin {
             let socket = Some(PathBuf::from(path));
             return Ok(Self { base: "http://localhost".to_owned(), socket, display_address });
         }
-        let display_address = display_address.trim_end_matches('/').to_owned();
-        let is_supported_scheme = display_address.starts_with("http://") || display_address.starts_with("https://");
-        if is_supported_scheme {
-            Ok(Self { base: display_address.clone(), socket: None, display_address })
+        let base = display_address.trim_end_matches('/').to_owned();
+        let display_address = without_credentials(&base);
+        if base.starts_with("http://") || base.starts_with("https://") {
+            Ok(Self { base, socket: None, display_address })
         } else {
             Err(ClientError::UnsupportedScheme(display_address))
         }
@@ -61,6 +62,13 @@ pub(super) fn alternatives<'a>(address: &str, failover_list: &'a str) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_sent_but_not_displayed() {
+        let origin = Origin::parse("https://bob:hunter2@proxy:1/quorate/").unwrap();
+        assert_eq!(origin.base, "https://bob:hunter2@proxy:1/quorate");
+        assert_eq!(origin.display_address, "https://proxy:1/quorate");
+    }
 
     #[test]
     fn an_address_may_lack_its_scheme() {
