@@ -33,7 +33,7 @@ pub enum ReadError {
     #[error("is larger than {}", size(*.0))]
     TooLarge(u64),
     /// The file is binary, damaged, or in an unsupported encoding.
-    #[error("is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark")]
+    #[error("is not UTF-8 text, or contains a NUL character: save it as UTF-8, or as UTF-16 with a byte order mark")]
     NotText,
 }
 

@@ -180,7 +180,7 @@ fn an_invalid_or_unreadable_path_is_reported() {
     fs::write(at("binary.hcl"), b"\x7fELF\x02\x01\x01\0\0\0\xff").unwrap();
     assert_eq!(
         first("binary.hcl"),
-        "error: binary.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+        "error: binary.hcl is not UTF-8 text, or contains a NUL character: save it as UTF-8, or as UTF-16 with a byte order mark"
     );
     fs::write(at("zeros.hcl"), [0; 100]).unwrap();
     assert!(first("zeros.hcl").starts_with("error: zeros.hcl is not UTF-8 text"), "{}", first("zeros.hcl"));

@@ -96,7 +96,7 @@ fn common_file_encodings_are_supported() {
     let report = load(&[("a.hcl", &unmarked)], &Overrides::default()).unwrap_err();
     assert_eq!(
         report.diagnostics[0].message,
-        "a.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+        "a.hcl is not UTF-8 text, or contains a NUL character: save it as UTF-8, or as UTF-16 with a byte order mark"
     );
 }
 

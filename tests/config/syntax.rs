@@ -139,6 +139,6 @@ fn a_binary_file_is_reported_as_binary() {
     let report = load(&[("a.hcl", b"id = \"\xff\xfe\"")], &Overrides::default()).expect_err("refused");
     assert_eq!(
         report.diagnostics[0].to_string(),
-        "error: a.hcl is not UTF-8 text: save it as UTF-8, or as UTF-16 with a byte order mark"
+        "error: a.hcl is not UTF-8 text, or contains a NUL character: save it as UTF-8, or as UTF-16 with a byte order mark"
     );
 }

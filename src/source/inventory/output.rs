@@ -26,7 +26,7 @@ pub(super) enum OutputError {
     Html,
     #[error("it looks like CSV, not JSON: convert each row to an object")]
     Csv,
-    #[error("it is not UTF-8 text: use UTF-8, or UTF-16 with a byte order mark")]
+    #[error("it is not UTF-8 text, or contains a NUL character: use UTF-8, or UTF-16 with a byte order mark")]
     NotText,
     /// The JSON is invalid. The message includes the line and column.
     #[error(transparent)]
