@@ -187,28 +187,6 @@ pub(super) fn truncate(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(std::iter::once('…')).collect()
 }
 
-/// Wraps `text` at `width` characters, up to a maximum number of lines. Longer words are split.
-pub(super) fn wrap(text: &str, width: usize, max_lines: usize) -> Vec<String> {
-    let mut wrapped: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        let fits = |line: &String| line.chars().count() + 1 + word.chars().count() <= width;
-        match wrapped.last_mut() {
-            Some(line) if fits(line) => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => wrapped.extend(word.chars().collect::<Vec<_>>().chunks(width).map(String::from_iter)),
-        }
-    }
-    if wrapped.len() > max_lines {
-        wrapped.truncate(max_lines);
-        if let Some(last) = wrapped.last_mut() {
-            *last = truncate(&format!("{last} …"), width);
-        }
-    }
-    wrapped
-}
-
 /// A flag as `yes` or `no`.
 pub(super) fn yes_no(flag: bool) -> &'static str {
     if flag { "yes" } else { "no" }
@@ -250,13 +228,5 @@ mod tests {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![cell(Style::Bad, "x"), plain("y")]);
         assert_eq!(table.render(View { has_color: true, ..View::PIPED }).lines().last(), Some("\x1b[31mx\x1b[0m  y"));
-    }
-
-    #[test]
-    fn long_text_is_wrapped_and_cut() {
-        assert_eq!(wrap("aa bb cc", 5, 3), ["aa bb", "cc"]);
-        assert_eq!(wrap("aa bb cc dd", 5, 1), ["aa b…"]);
-        assert_eq!(wrap("abcdefgh", 4, 3), ["abcd", "efgh"]);
-        assert!(wrap("", 4, 3).is_empty());
     }
 }

@@ -73,8 +73,15 @@ impl View {
 
     /// Sanitizes and wraps text that starts at column `indent`. Only a pipe limits the number of lines.
     pub(super) fn wrap(self, text: &str, indent: usize, max_lines: usize) -> Vec<String> {
-        let (text, width) = (clean(text), self.width - indent);
-        if self.is_terminal { wrap::prose(&text, width) } else { table::wrap(&text, width, max_lines) }
+        let width = self.width - indent;
+        let mut lines = wrap::prose(&clean(text), width);
+        if !self.is_terminal && lines.len() > max_lines {
+            lines.truncate(max_lines);
+            if let Some(last) = lines.last_mut() {
+                *last = table::truncate(&format!("{last} …"), width);
+            }
+        }
+        lines
     }
 
     /// Renders a label and its wrapped text. Empty if there is no text.
@@ -92,5 +99,20 @@ impl View {
             label = "";
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipe_limits_the_lines_and_keeps_a_command_whole() {
+        let view = View { width: 5, ..View::PIPED };
+        assert_eq!(view.wrap("aa bb cc", 0, 3), ["aa bb", "cc"]);
+        assert_eq!(view.wrap("aa bb cc dd", 0, 1), ["aa b…"]);
+        assert_eq!(view.wrap("abcdefgh", 0, 3), ["abcde", "fgh"]);
+        assert_eq!(view.wrap("run `quorate reload` now", 0, 3), ["run", "`quorate reload`", "now"]);
+        assert!(view.wrap("", 0, 3).is_empty());
     }
 }

@@ -578,11 +578,7 @@ fn tail(text: &str) -> String {
     if text.len() <= ERROR_TEXT_MAX {
         return text.to_owned();
     }
-    let mut start = text.len() - ERROR_TEXT_MAX;
-    while !text.is_char_boundary(start) {
-        start += 1;
-    }
-    let suffix = &text[start..];
+    let suffix = &text[text.ceil_char_boundary(text.len() - ERROR_TEXT_MAX)..];
     let whole_lines = suffix.split_once('\n').map_or(suffix, |(_, remaining)| remaining);
     format!("[{} earlier bytes omitted]\n{whole_lines}", text.len() - whole_lines.len())
 }

@@ -285,8 +285,7 @@ fn generate_accessor(tokens: &BTreeMap<String, TokenRecord>) -> String {
 
 /// Truncates a string to 200 bytes, so that a token record stays within the store's size limit.
 fn truncate(text: &str) -> String {
-    let end = text.char_indices().map(|(offset, c)| offset + c.len_utf8()).take_while(|end| *end <= 200).last();
-    text[..end.unwrap_or(0)].to_owned()
+    text[..text.floor_char_boundary(200)].to_owned()
 }
 
 #[expect(clippy::disallowed_methods, reason = "a secret must be unpredictable")]

@@ -6,8 +6,8 @@ use quorate_api::bodies::{AdviceBody, ClusterTaskBody, NextBody, ObstacleBody, S
 use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
-use super::super::table::{Cell, wrap};
-use super::super::time;
+use super::super::table::Cell;
+use super::super::{time, wrap};
 
 /// Returns the sync status if the task is known to be out of sync.
 pub(in crate::cli) fn out_of_sync(task: &ClusterTaskBody) -> Option<&SyncBody> {
@@ -50,7 +50,7 @@ pub(in crate::cli) fn explain(
     match &sync.reason {
         // The text already says that a run is in progress, so the obstacle's name would only repeat it.
         Some(reason) if reason.name == ObstacleKind::Running => {
-            wrap(&clean(&format!("{head}: {}", reason.text)), width, usize::MAX)
+            wrap::prose(&clean(&format!("{head}: {}", reason.text)), width)
         }
         Some(reason) => format_advice(&format!("{head} ({})", reason.name), &reason.advice(next), width, now),
         None => vec![clean(&head)],
@@ -65,7 +65,7 @@ pub(in crate::cli) fn format_advice(
     width: usize,
     now: DateTime<FixedOffset>,
 ) -> Vec<String> {
-    let wrap_text = |text: &str| wrap(&clean(text), width, usize::MAX);
+    let wrap_text = |text: &str| wrap::prose(&clean(text), width);
     let mut lines = wrap_text(&format!("{head}: {}", advice.reason));
     if lines.len() > 1 {
         lines = [wrap_text(&format!("{head}:")), wrap_text(&advice.reason)].concat();

@@ -16,7 +16,8 @@ use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::confirm::{Approval, indented};
 use crate::cli::output::{Failure, pretty, print_stderr_no_newline, print_stdout};
-use crate::cli::table::{WIDTH, wrap};
+use crate::cli::table::WIDTH;
+use crate::cli::wrap;
 
 /// The maximum number of concurrent requests. The agent limits concurrent runs separately.
 const CONCURRENCY: usize = 4;
@@ -184,7 +185,7 @@ fn format_task_count(tasks: usize) -> String {
 
 fn wrap_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| clean(name)).collect();
-    wrap(&names.join(", "), WIDTH - 4, usize::MAX).join("\n")
+    wrap::prose(&names.join(", "), WIDTH - 4).join("\n")
 }
 
 fn format_names(names: Vec<&String>) -> String {
