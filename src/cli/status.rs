@@ -90,8 +90,7 @@ pub(super) fn to_json_line(mut value: Value) -> String {
 /// Explains why these tasks do not exist although the configuration files define them.
 fn deleted_tasks_note(tasks: &[String]) -> String {
     format!(
-        "{}: in the leader's configuration, but deleted at runtime; `quorate task create -task-file FILE` \
-         recreates a task",
+        "{}: in the leader's configuration, but deleted at runtime; `quorate task deploy NAME` recreates a task",
         tasks.join(", ")
     )
 }

@@ -198,7 +198,13 @@ fn a_task_is_deleted_after_confirmation() {
     let again = cli(&sandbox, &agent, &["task", "create", "-auto-approve", "-task-file=told.hcl"], "");
     assert!(again.status.success(), "{again:?}");
     assert!(stdout(&cli(&sandbox, &agent, &["status"], "")).contains("Deleted  asked: "), "it is back");
-    assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "told"], "").status.success());
+    assert!(stdout(&yes).contains("'quorate task deploy asked'"), "{yes:?}");
+    let deployed = cli(&sandbox, &agent, &["task", "deploy", "-auto-approve", "asked"], "");
+    assert!(deployed.status.success(), "{deployed:?}");
+    assert!(!stdout(&cli(&sandbox, &agent, &["status"], "")).contains("Deleted"), "both are back");
+    for name in ["asked", "told"] {
+        assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", name], "").status.success());
+    }
     poll(|| (agent.json("/v1/tasks")["tasks"] == json!([])).then_some(()));
     assert!(made(&sandbox, "asked").exists(), "its output stays");
 }

@@ -98,7 +98,7 @@ fn configured_tasks_deleted_at_runtime_are_listed() {
     let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, View::UNWRAPPED);
     assert!(
         text.contains(
-            "\nDeleted  dns, fw: in the leader's configuration, but deleted at runtime; `quorate task create"
+            "\nDeleted  dns, fw: in the leader's configuration, but deleted at runtime; `quorate task deploy NAME`"
         ),
         "{text}"
     );

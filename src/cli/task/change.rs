@@ -206,9 +206,12 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("unable to delete '{display_name}'\n{}", error.to_cts_message())))?;
     let run_notes = describe_runs(&response, name);
     let config_note = if response.get("in_files").is_some() {
-        "    The configuration files still define it. It stays deleted, even across agent restarts, until you recreate\n    it ('task create -task-file FILE') or edit its definition and reload.\n"
+        format!(
+            "    The configuration files still define it. It stays deleted, even across agent restarts, until you edit\n    \
+             its definition and reload, or run 'quorate task deploy {display_name}'.\n"
+        )
     } else {
-        ""
+        String::new()
     };
     print_stdout(&format!(
         "==> Task '{display_name}' has been marked for deletion and will be deleted when not running.\n{run_notes}{config_note}"
