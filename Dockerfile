@@ -1,5 +1,5 @@
 # Multi-stage build: compiles the agent and guardian, then copies both binaries into one directory. To override the base images, see docker-compose.yml.
-ARG BUILD_IMAGE=rust:1.95-slim-bookworm
+ARG BUILD_IMAGE=rust:1.100-slim-bookworm
 ARG RUN_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

@@ -40,7 +40,7 @@ services:
     build:
       context: .
       args:
-        BUILD_IMAGE: ${QUORATE_BUILD_IMAGE:-rust:1.95-slim-bookworm}
+        BUILD_IMAGE: ${QUORATE_BUILD_IMAGE:-rust:1.100-slim-bookworm}
         RUN_IMAGE: &base ${QUORATE_RUN_IMAGE:-debian:bookworm-slim}
     hostname: a1
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a1"]
