@@ -151,12 +151,14 @@ impl Keys {
         let mut envelope = Vec::with_capacity(value.len() + OVERHEAD);
         envelope.extend_from_slice(&MAGIC);
         envelope.extend_from_slice(&key.id.0);
-        envelope.extend_from_slice(&hash.finalize().as_bytes()[..NONCE_LEN]);
+        let mut nonce = XNonce::default();
+        nonce.copy_from_slice(&hash.finalize().as_bytes()[..NONCE_LEN]);
+        envelope.extend_from_slice(&nonce);
         let cipher = XChaCha20Poly1305::new(&key.cipher_key.into());
         let aad = aad(&envelope, name);
         let payload = Payload { msg: &value, aad: &aad };
         // Encryption fails only for values over 256 GiB.
-        match cipher.encrypt(XNonce::from_slice(&envelope[HEADER_LEN - NONCE_LEN..]), payload) {
+        match cipher.encrypt(&nonce, payload) {
             Ok(ciphertext) => {
                 envelope.extend_from_slice(&ciphertext);
                 envelope
@@ -171,11 +173,11 @@ impl Keys {
             return Ok(stored);
         }
         let (header, ciphertext) = stored.split_at_checked(HEADER_LEN).ok_or(OpenError::Corrupt)?;
-        let nonce = &header[KEY_PREFIX_LEN..];
+        let nonce = XNonce::try_from(&header[KEY_PREFIX_LEN..]).map_err(|_| OpenError::Corrupt)?;
         let key = self.key_for(header)?;
         let cipher = XChaCha20Poly1305::new(&key.cipher_key.into());
         let payload = Payload { msg: ciphertext, aad: &aad(header, name) };
-        cipher.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| OpenError::Corrupt)
+        cipher.decrypt(&nonce, payload).map_err(|_| OpenError::Corrupt)
     }
 
     /// Checks that the key for a stored value is available. Inspects only the first [`KEY_PREFIX_LEN`] bytes.

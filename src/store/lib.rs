@@ -59,7 +59,9 @@ use record::Record;
 #[cfg(any(test, feature = "testing"))]
 pub use record::check_record;
 use redb::backends::FileBackend;
-use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use redb::{
+    Builder, CompactionMode, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+};
 
 /// The name of the database file inside the data directory.
 pub const FILE: &str = "quorate.redb";
@@ -145,9 +147,7 @@ impl Store {
 
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|e| open_error(e.into()))?;
         file.set_permissions(Permissions::from_mode(0o600)).map_err(|e| open_error(e.into()))?;
-        let mut db = FileBackend::new(file)
-            .and_then(|backend| builder().create_with_backend(wrap(backend)))
-            .map_err(|e| open_error(e.into()))?;
+        let mut db = builder().create_with_backend(wrap(FileBackend::new(file))).map_err(|e| open_error(e.into()))?;
         compact(&mut db, &path).map_err(open_error)?;
         let Contents { mut durable, generation, peers, commits, format } = read(&db).map_err(open_error)?;
         let referenced_blobs = durable.registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect_set();
@@ -323,7 +323,7 @@ impl Store {
             return Err(DbError::Damaged(format!("it has {stored_commits} commits instead of {}", self.commits)));
         }
         let file = OpenOptions::new().read(true).write(true).open(&self.path)?;
-        self.db = Some(builder().create_with_backend(FileBackend::new(file)?)?);
+        self.db = Some(builder().create_with_backend(FileBackend::new(file))?);
         self.commits = stored_commits;
         Ok(())
     }
@@ -357,7 +357,7 @@ fn compact(db: &mut Database, path: &Path) -> Result<(), DbError> {
     transaction.abort()?;
     let used_bytes = stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
     if used_bytes < size / 4 {
-        db.compact().map_err(|e| DbError::from(redb::Error::from(e)))?;
+        db.compact(CompactionMode::Balanced).map_err(|e| DbError::from(redb::Error::from(e)))?;
     }
     Ok(())
 }
@@ -413,7 +413,7 @@ fn create(data_dir: &Path, path: &Path, id: &MemberId, instance: Instance) -> Re
         }
     }
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temp_path)?;
-    let db = builder().create_with_backend(FileBackend::new(file)?)?;
+    let db = builder().create_with_backend(FileBackend::new(file))?;
     let owner = Record::Owner { id: id.clone(), instance };
     write(
         &db,

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, PoisonError};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::error::DbError;
 
@@ -77,14 +77,14 @@ fn page_ranges(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, 
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.changes.lock().unwrap_or_else(PoisonError::into_inner).length)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         let end = offset.checked_add(out.len() as u64).filter(|&end| end <= changes.length);
-        end.ok_or(io::ErrorKind::UnexpectedEof)?;
+        end.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         let mut remaining = out;
         for (page, page_offset, size) in page_ranges(offset, remaining.len()) {
             let (chunk, tail) = remaining.split_at_mut(size);
@@ -98,7 +98,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> Result<(), io::Error> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         if length < changes.length {
             changes.visible_length = changes.visible_length.min(length);
@@ -111,11 +111,11 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut remaining = data;
         for (page, page_offset, size) in page_ranges(offset, data.len()) {

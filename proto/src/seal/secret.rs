@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chacha20poly1305::aead::AeadInPlace;
+use chacha20poly1305::aead::AeadInOut;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit, Nonce, Tag};
 
 use super::{
@@ -142,7 +142,7 @@ impl Secret {
                 let (header, body) = datagram.split_at_mut(HEADER_LEN);
                 let (nonce, aad) = nonce_and_aad(header, name_hash);
                 // Encryption fails only for a plaintext of 256 GiB.
-                let tag = cipher.encrypt_in_place_detached(&nonce, &aad, body).map_err(|_| SealError::Exhausted)?;
+                let tag = cipher.encrypt_inout_detached(&nonce, &aad, body.into()).map_err(|_| SealError::Exhausted)?;
                 datagram.extend_from_slice(&tag);
             }
             Self::Plain { checksum_key } => {
@@ -164,9 +164,10 @@ impl Secret {
         match self {
             Self::Sealed { cipher, name_hash, .. } => {
                 let (nonce, aad) = nonce_and_aad(header, name_hash);
+                let tag = Tag::try_from(trailer).map_err(|_| DropReason::TooShort)?;
                 let mut plaintext = body.to_vec();
                 cipher
-                    .decrypt_in_place_detached(&nonce, &aad, &mut plaintext, Tag::from_slice(trailer))
+                    .decrypt_inout_detached(&nonce, &aad, plaintext.as_mut_slice().into(), &tag)
                     .map_err(|_| DropReason::DecryptionFailed)?;
                 Ok(plaintext)
             }

@@ -94,7 +94,8 @@ impl Tunnels {
 
     async fn connect(&self, proxy: &Url, server: &Url) -> Result<MaybeHttpsStream<TokioIo<TcpStream>>, BoxError> {
         let server = server.as_str().parse()?;
-        let proxy = Matcher::builder().all(proxy.as_str()).build().intercept(&server).ok_or("invalid proxy URL")?;
+        let proxy =
+            Matcher::builder().all(proxy.as_str()).build_lossy().intercept(&server).ok_or("invalid proxy URL")?;
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

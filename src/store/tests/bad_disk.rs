@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use redb::BackendError;
+
 use super::*;
 
 /// A disk that fails on demand, and records every write for the crash test.
@@ -27,36 +29,36 @@ enum Step {
 }
 
 impl StorageBackend for Bad {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.inner.read(offset, out)
     }
 
-    fn set_len(&self, length: u64) -> Result<(), io::Error> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.disk.log.lock().unwrap().push(Step::SetLen(length));
         self.inner.set_len(length)
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.disk.no_sync.load(Ordering::Relaxed) {
-            return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
+            return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()).into());
         }
         self.disk.syncs.fetch_add(1, Ordering::Relaxed);
         self.inner.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.disk.full.load(Ordering::Relaxed) {
-            return Err(io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error()));
+            return Err(io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error()).into());
         }
         self.disk.log.lock().unwrap().push(Step::Write(offset, data.to_vec()));
         self.inner.write(offset, data)
     }
 
-    fn close(&self) -> Result<(), io::Error> {
+    fn close(&self) -> Result<(), BackendError> {
         self.inner.close()
     }
 }
