@@ -4,8 +4,6 @@
 //! `scripts/deny` runs cargo-deny, which also checks for known vulnerabilities. It takes minutes to build, so these
 //! tests reimplement its other checks.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read the manifest shall stop")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;

@@ -2,7 +2,6 @@
 //!
 //! The functions are those that the targets in `fuzz/` call. The randomness has a fixed seed, so a failure repeats.
 //! Only the first twentieth of the mutations is tried, unless `FUZZ_FULL` is set, as in `scripts/suites/all fuzz-fixed`.
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail this way")]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! `-once` and `-inspect` with the real binary and real Terraform.
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,5 @@
 //! Checks the rules of ARCHITECTURE.md that the compiler cannot: the layers within the core, and its purity.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read the sources shall stop")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -169,7 +169,7 @@ mod tests {
         let mut parts: BTreeMap<_, _> =
             part_keys(&stored).into_iter().zip(value.chunks(PART_SIZE).map(compress)).collect();
         assert!(parts.len() == 2 && parts.values().all(|part| part.len() < PART_SIZE / 20));
-        assert!(reassemble(&stored, |key| parts.get(key).cloned()) == Ok(value));
+        assert!(reassemble(&stored, |key| parts.get(key).cloned()) == Ok(value), "the reassembled value differs");
         parts.insert(manifest.parts.key(1), compress(b"another"));
         assert_eq!(reassemble(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Corrupted));
         parts.remove(&manifest.parts.key(1));

@@ -1,5 +1,4 @@
 //! Access control with real agents: token bootstrap, role permissions on every agent, revocation and secret leaks.
-#![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 

@@ -1,5 +1,4 @@
 //! The API of real agents under attack (floods, slow clients), and the audit trail of changes.
-#![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks")]
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 

@@ -1,5 +1,4 @@
 //! CLI tests against a mock agent API.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;

@@ -227,7 +227,7 @@ fn state_larger_than_one_message_is_forwarded_and_survives_failover() {
     said(&site, 2, &["state", "push", "net", file.to_str().unwrap()]);
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
-    assert!(said(&site, 2, &["state", "pull", "net"]) == state);
+    assert!(said(&site, 2, &["state", "pull", "net"]) == state, "the pulled state differs");
     let blobs = std::fs::read_dir(site[1].data().join("blobs")).unwrap();
     assert!(blobs.map(|blob| blob.unwrap().metadata().unwrap().len()).sum::<u64>() < 1 << 20, "it is compressed");
     site.end();

@@ -10,7 +10,6 @@
 //! (`cargo test --test cluster -- --nocapture`) are informational and not asserted.
 //!
 //! Needs bash, strace, terraform or tofu on the PATH and, for the partitions, root with iproute2 and nftables.
-#![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 

@@ -168,7 +168,7 @@ fn a_restore_whose_leader_dies_halfway_changes_nothing_and_can_be_repeated() {
     }
     let in_parts = push(&site, "d", 1_100_000);
     succeeds(&site.command(0, &["snapshot", "save", &saved]));
-    assert!(succeeds(&offline(&["inspect", "-state", "d", &saved])) == in_parts);
+    assert!(succeeds(&offline(&["inspect", "-state", "d", &saved])) == in_parts, "the saved state differs");
     found_again(&mut site, &ALL);
     push(&site, "own", 10);
     let whole = std::fs::read(&saved).unwrap();
@@ -183,7 +183,7 @@ fn a_restore_whose_leader_dies_halfway_changes_nothing_and_can_be_repeated() {
     assert_eq!(states(&site, 2), ["own"]);
     succeeds(&restore(&site, 2, &["-force", &saved]));
     assert_eq!(states(&site, 2), ["a", "b", "c", "d"]);
-    assert!(succeeds(&site.command(2, &["state", "pull", "d"])) == in_parts);
+    assert!(succeeds(&site.command(2, &["state", "pull", "d"])) == in_parts, "the restored state differs");
     site.end();
 }
 

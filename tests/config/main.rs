@@ -1,5 +1,4 @@
 //! Reads configuration files from disk and checks the exact messages that an operator sees.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -2,7 +2,6 @@
 //!
 //! `scripts/suites/newer-consul` reruns these tests behind the `newer` proxy.
 
-#![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod agent;

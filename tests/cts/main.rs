@@ -7,7 +7,6 @@
 //!
 //! To show that a change triggers no run, a test makes later changes that do, and counts the events in between.
 
-#![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod harness;

@@ -1,5 +1,4 @@
 //! Tests the binary one agent at a time: startup validation and API responses.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod background;
 mod busy_agent;

@@ -1,5 +1,4 @@
 //! Checks the unit, alerts, dashboard, chart and job in `deploy/`, and their docs, against the real binary.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod agent;
 mod files;

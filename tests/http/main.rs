@@ -1,5 +1,4 @@
 //! The HTTP API over real sockets, with channels in place of the agent.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

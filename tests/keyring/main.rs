@@ -2,7 +2,6 @@
 //! connect and flood.
 //!
 //! `QUORATE_FLOOD_SECONDS` and `QUORATE_FLOOD_RATE` (datagrams per second) make the flood longer and steady.
-#![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks and read their own settings")]
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 

@@ -33,7 +33,6 @@
 //!   it omits).
 
 #![expect(clippy::print_stdout, reason = "counts and traces are for the person who runs it")]
-#![expect(clippy::unwrap_used, reason = "the model's own mistakes shall stop it")]
 
 mod config;
 mod consul;

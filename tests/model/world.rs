@@ -399,9 +399,9 @@ impl Model for World {
             }
             Action::Pass => {
                 let Clocks::Bound { lazy } = self.config.clocks else { return None };
-                for agent in 0..state.hosts.len() {
+                for (agent, host) in last.hosts.iter().enumerate() {
                     let input = Input::Pass { wakes: lazy >> agent & 1 == 0 };
-                    if let Some(step) = self.memo.step(&last.hosts[agent], &input, &self.config) {
+                    if let Some(step) = self.memo.step(host, &input, &self.config) {
                         if step.host.machine.epoch().0 > self.config.max_epoch {
                             return None;
                         }

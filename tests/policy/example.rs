@@ -1,5 +1,4 @@
 //! Runs the rules of `examples/policy` in a Rego engine, with their own tests and with a real Terraform plan.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;
 use std::path::Path;

@@ -2,7 +2,6 @@
 //! the configured permissions and limits. Stored state cannot be read from disk.
 //!
 //! Needs Terraform on the PATH; `users` and `bounds` need root.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod at_rest;
 mod bounds;

@@ -4,7 +4,6 @@
 //! command that replays it (`scripts/sim --seed N ...`).
 
 #![expect(clippy::print_stdout, reason = "counts, seeds and traces are for the person who runs it")]
-#![expect(clippy::unwrap_used, reason = "the simulator's own mistakes shall stop it")]
 
 mod agent;
 mod cluster;

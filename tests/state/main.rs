@@ -3,7 +3,6 @@
 //!
 //! Needs `terraform` or `tofu` on the PATH: without one these tests fail, unless scripts/test leaves them out
 //! (tests/needs.txt). The modules use only what is built in, so nothing is downloaded.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 mod support;
 

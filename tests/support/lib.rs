@@ -7,7 +7,6 @@
 //! - [`ApiSite`]: agents that share a configuration from the test, and are called with tokens.
 //!
 //! Every process is a [`Running`], so it is killed when its test finishes. [`server`] has the mock HTTP servers.
-#![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(missing_docs, reason = "only tests use these items; those whose name says everything have no comment")]
 

@@ -3,7 +3,6 @@
 //!
 //! Needs `terraform` or `tofu` on the PATH. Without one these tests fail, unless scripts/test skips them
 //! (tests/needs.txt). The modules use only built-in resources, so nothing is downloaded.
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,5 @@
 //! The UI in a real browser (Chromium, driven over WebDriver) with real agents: every page, live changes, tokens,
 //! a phone, and a path prefix.
-#![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "reports the time to first paint")]
 

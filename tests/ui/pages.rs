@@ -102,7 +102,7 @@ fn tasks_are_searched_disabled_and_run_manually() {
 
     // By keyboard alone: the skip link bypasses the header.
     browser.keys(&[TAB]);
-    assert!(browser.run("return document.activeElement !== document.body") == true);
+    assert_eq!(browser.run("return document.activeElement !== document.body"), true);
     browser.run("document.getElementById('skip').focus()");
     browser.keys(&[ENTER]);
     assert_eq!(browser.run("return document.activeElement.id"), "main");

@@ -3,7 +3,6 @@
 //! As in `tests/cluster`, the tasks append to an external file, which shows whether two runs ever overlapped.
 //! Needs Consul (`scripts/fetch-consul`) and, for the partitions, root with iproute2 and nftables.
 
-#![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
 mod losses;

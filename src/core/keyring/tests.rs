@@ -378,8 +378,8 @@ fn an_agent_that_missed_a_key_rotation_is_rejected_until_given_a_current_key() {
     world.agents[0].away = true;
     for value in [agreed(1, &[1, 2], &[]), agreed(2, &[2, 1], &[]), agreed(3, &[2], &[1])] {
         world.register.push(value.clone());
-        for n in 1..AGENTS {
-            world.agents[n].take(value.clone());
+        for agent in &mut world.agents[1..] {
+            agent.take(value.clone());
         }
     }
     world.agents[0].away = false;

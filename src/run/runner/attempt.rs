@@ -67,7 +67,7 @@ impl<'a> Attempt<'a> {
         if let Some(failed) = failed_services {
             end.outcome = WireOutcome::FailedServices(failed);
         }
-        RunOutcome { end: Some(end).filter(|_| !is_guardian_lost), result: client_result }
+        RunOutcome { end: (!is_guardian_lost).then_some(end), result: client_result }
     }
 
     /// Executes the attempt in the task directory, or in a temporary copy of it for a speculative plan.

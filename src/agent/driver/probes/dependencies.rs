@@ -148,13 +148,13 @@ impl Probe for StorageKeyProbe {
         Dependency::StorageKey
     }
 
-    async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
+    fn check(&mut self, requirements: &Arc<Requirements>) -> impl Future<Output = CheckOutcome> {
         let failure = requirements.read_error.clone();
-        CheckOutcome {
+        std::future::ready(CheckOutcome {
             blocked: BlockedTasks { cannot_decrypt: failure.is_some(), ..BlockedTasks::default() },
             failure,
             ..CheckOutcome::default()
-        }
+        })
     }
 }
 
