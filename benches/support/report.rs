@@ -77,5 +77,5 @@ pub(crate) fn load() -> f64 {
 
 fn commit() -> String {
     let output = std::process::Command::new("git").args(["rev-parse", "--short=11", "HEAD"]).output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()
+    output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -525,14 +525,12 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
         TaskEventKind::Behind(behind, next) => {
             let warning = behind.warning.as_ref()?;
             let services = warning.failed_services.iter().copied().reduce(u64::wrapping_add);
-            let services = services.map(|hash| format!("-{hash:x}")).unwrap_or_default();
+            let services = services.map_or_default(|hash| format!("-{hash:x}"));
             let id = format!("behind-{task}-{}-{}{services}", warning.reason, warning.since.time().timestamp_micros());
             let format_time = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
             let reason = next.advice_for(&behind.reason);
-            let resume_note = reason
-                .until()
-                .map(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)))
-                .unwrap_or_default();
+            let resume_note =
+                reason.until().map_or_default(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)));
             let text =
                 format!("task {task} has been out of sync since {}: {reason}{resume_note}", format_time(behind.since));
             Some((Kind::OutOfSync, id, task_subject(None), text, String::new()))

@@ -31,9 +31,7 @@ use crate::tls;
 const REDIRECTS_MAX: usize = 10;
 
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
-    Proxies::from_variables(|name| {
-        std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
-    })
+    Proxies::from_variables(|name| std::env::var_os(name).map_or_default(|value| value.to_string_lossy().into_owned()))
 });
 
 /// Prepends `scheme` to an address that has none. A URL parser would take the host of `host:port` for the scheme.
@@ -112,10 +110,10 @@ pub fn proxy_hint(url: &Url) -> String {
 }
 
 fn proxy_suffix(proxy: Option<&Proxy>) -> String {
-    proxy.map(|proxy| format!("; the request went through {proxy}")).unwrap_or_default()
+    proxy.map_or_default(|proxy| format!("; the request went through {proxy}"))
 }
 
 /// Describes why a request failed. Includes the proxy but not the URL, which may be a secret.
 pub fn describe_error(error: &reqwest::Error) -> String {
-    tls::format_causes(error) + &error.url().map(proxy_hint).unwrap_or_default()
+    tls::format_causes(error) + &error.url().map_or_default(proxy_hint)
 }

@@ -107,7 +107,7 @@ fn check(args: &CheckArgs) -> ExitCode {
 /// Locates Terraform as the agent would at startup, without downloading it.
 fn find_terraform(settings: &Settings, environment: &Environment) -> Option<TerraformBinary> {
     let needed = settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)));
-    let path = environment.env.get("PATH").map(String::as_str).unwrap_or_default();
+    let path = environment.env.get("PATH").map_or_default(String::as_str);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let (found, description) = match runtime.block_on(binary::find(&settings.terraform, path)) {
         Ok(binary) => {

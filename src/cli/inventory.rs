@@ -95,7 +95,7 @@ fn instance_table(instances: &[Map<String, Value>]) -> String {
     for instance in instances {
         let cells = ["name", "id", "address", "port", "status", "node"].map(|field| match instance.get(field) {
             Some(Value::String(text)) => plain(text),
-            other => plain(other.map(ToString::to_string).unwrap_or_default()),
+            other => plain(other.map_or_default(ToString::to_string)),
         });
         table.row(cells.into());
     }
@@ -105,7 +105,7 @@ fn instance_table(instances: &[Map<String, Value>]) -> String {
 /// Returns the `task show` warning for names that match nothing, or an empty string if there are none.
 pub(super) fn unmatched_warning(names: &[UnmatchedNameBody]) -> String {
     let describe = |it: &UnmatchedNameBody| {
-        let suggestion = it.nearest.as_ref().map(|name| format!(" (did you mean {name:?}?)")).unwrap_or_default();
+        let suggestion = it.nearest.as_ref().map_or_default(|name| format!(" (did you mean {name:?}?)"));
         format!("{:?} matches nothing in inventory {:?}{suggestion}", it.name, it.inventory)
     };
     names.iter().map(describe).collect::<Vec<_>>().join("; ")

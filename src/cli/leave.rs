@@ -80,7 +80,7 @@ pub(super) fn run_force_leave(args: &ForceLeaveArgs) -> Result<(), Failure> {
 /// Describes the remaining voters and the failure tolerance after a member leaves.
 fn remaining_voters(departure: &Left) -> String {
     let Some(tolerance) = departure.losses_survived else { return String::new() };
-    let warning = departure.warning.as_ref().map(|text| format!("==> Warning: {}\n", clean(text))).unwrap_or_default();
+    let warning = departure.warning.as_ref().map_or_default(|text| format!("==> Warning: {}\n", clean(text)));
     format!(
         "    Voters: {}; the cluster {}\n{warning}",
         clean(&departure.voters.join(", ")),

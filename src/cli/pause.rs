@@ -113,7 +113,7 @@ pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let PauseStatus { pause, running, .. } = client.deserialize(&value)?;
-    let pause = pause.map(|pause| clean(&describe(&pause, clock::wall().fixed_offset()))).unwrap_or_default();
+    let pause = pause.map_or_default(|pause| clean(&describe(&pause, clock::wall().fixed_offset())));
     let active_runs = if running.is_empty() {
         "No run is active.".to_owned()
     } else {

@@ -66,7 +66,7 @@ fn transfer(client: &Client, successor: &str, args: &StepDownArgs) -> Result<(),
                 "{next} did not take over, and {leader} is the leader\nto check {next}, run `quorate status`"
             )));
         }
-        let note = leader.lowest_voter.map(|lowest| failback_note(&lowest, successor)).unwrap_or_default();
+        let note = leader.lowest_voter.map_or_default(|lowest| failback_note(&lowest, successor));
         format!("==> {previous} has stepped down, and {next} is the leader\n{note}")
     };
     print_stdout(&if args.json { pretty(&value) } else { text })

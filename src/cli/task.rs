@@ -200,10 +200,8 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&task));
     }
     let (now, view) = (clock::wall().fixed_offset(), args.view.detect_single_layout());
-    let runs = client
-        .fetch::<Runs>(GET_RUNS.with("limit", EVENTS_SHOWN).with("task", name))
-        .map(|body| body.runs)
-        .unwrap_or_default();
+    let runs =
+        client.fetch::<Runs>(GET_RUNS.with("limit", EVENTS_SHOWN).with("task", name)).map_or_default(|body| body.runs);
     let work_label = fetch_work_label(&client, name);
     let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], work_label, &runs, now, view);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, view)));
@@ -262,7 +260,7 @@ fn render_task(
 
 /// Opens `task show` with the status and its reasons. The error has its own paragraph.
 fn render_headline(row: &Digest<'_>, view: View) -> String {
-    let age = row.age().map(|age| format!(" for {age}")).unwrap_or_default();
+    let age = row.age().map_or_default(|age| format!(" for {age}"));
     let detail = row.short_detail();
     let status = format!("{}{age}{}{detail}", row.label(), if detail.is_empty() { "" } else { ": " });
     view.field("Task", INDENT, Style::Plain, &row.task.name)

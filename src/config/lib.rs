@@ -129,7 +129,7 @@ pub fn load_tasks(
     }
     let (loaded, raw) = resolve(&files, overrides, &config_context, Diagnostics::default());
     let settings = loaded.ok().or_else(|| resolve::settings(&raw, &config_context, &mut ignored_problems));
-    Some(settings.map(|settings| settings.tasks).unwrap_or_default())
+    Some(settings.map_or_default(|settings| settings.tasks))
 }
 
 /// Runs `quorate config check`: loads the configuration and lists the differences from CTS.
@@ -142,8 +142,7 @@ pub fn check(
 ) -> Check {
     let config_context = ConfigContext { env, hostname, cwd };
     let (loaded, raw) = read(sources, overrides, &config_context);
-    let differences =
-        loaded.as_ref().map(|settings| differences::find_all(&raw, settings, &config_context)).unwrap_or_default();
+    let differences = loaded.as_ref().map_or_default(|settings| differences::find_all(&raw, settings, &config_context));
     Check::new(&loaded).with_differences(differences)
 }
 

@@ -138,7 +138,7 @@ fn defines_task(path: &Path) -> bool {
 }
 
 fn blocks(raw: &RawRoot) -> &[Spanned<RawTask>] {
-    raw.task.as_ref().map(|tasks| tasks.value.0.as_slice()).unwrap_or_default()
+    raw.task.as_ref().map_or_default(|tasks| tasks.value.0.as_slice())
 }
 
 /// Parses task files. Returns their content and all warnings, including those already in `problems`.

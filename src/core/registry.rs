@@ -320,7 +320,7 @@ impl TaskRegistry {
             let local_spec = self.local_config.spec(&spec.name);
             local_settings::localize_paths(&mut spec, local_spec, &machine.working_dir);
             revision.restore_uploaded_program(&mut spec);
-            secrets = local_spec.map(Secrets::from_spec).unwrap_or_default();
+            secrets = local_spec.map_or_default(Secrets::from_spec);
             if !self.rules.is_enabled(Rule::RunUsesOnlyRevision)
                 && let Some(local_spec) = local_spec
             {
@@ -340,7 +340,7 @@ impl TaskRegistry {
 
     /// Returns the hashes of the per-agent overrides that an agent may apply to a task's next run.
     pub fn agent_overrides(&self, name: &str) -> Vec<[u8; 16]> {
-        self.revision(name).map(|revision| agent_overrides_of(revision, &self.entry(name).record)).unwrap_or_default()
+        self.revision(name).map_or_default(|revision| agent_overrides_of(revision, &self.entry(name).record))
     }
 
     /// Returns this agent's configured task names in order, followed by the other stored names.

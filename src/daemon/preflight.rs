@@ -53,7 +53,7 @@ pub fn start_problems(
     {
         agent_pid = error.running_agent();
         add(Err(if error.is_in_use() {
-            let process = agent_pid.map(|pid| format!(" (process ID {pid})")).unwrap_or_default();
+            let process = agent_pid.map_or_default(|pid| format!(" (process ID {pid})"));
             StartProblem { text: format!("an agent is running with this data_dir{process}"), impact: Impact::InUse }
         } else {
             StartProblem::from_start_error(&error)

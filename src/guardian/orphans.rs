@@ -89,7 +89,7 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
             interrupted = true;
         }
         for (run, known_run) in runs.iter().filter(|(_, known_run)| elapsed >= known_run.grace) {
-            let remaining = members.get(run).map(Vec::as_slice).unwrap_or_default();
+            let remaining = members.get(run).map_or_default(Vec::as_slice);
             kill(known_run, &table, root, remaining);
             killed.extend(remaining.iter().map(|process| (process.pid, process.start_time)));
         }

@@ -313,7 +313,7 @@ impl Server {
         let mut should_rescan = false;
         let mut exited_runs = Vec::new();
         for (key, run) in &mut self.runs {
-            let processes = members.get(key).map(Vec::as_slice).unwrap_or_default();
+            let processes = members.get(key).map_or_default(Vec::as_slice);
             let action = run.phase.advance(run.summarize_scan(processes), now);
             match action {
                 Action::Terminate => run.signal_all(processes, Signal::TERM),

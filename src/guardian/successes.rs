@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the path of the marker file that records a run's success for the next agent.
 pub fn marker_path(data_dir: &Path, RunSuccess { run, ticket }: RunSuccess) -> PathBuf {
-    data_dir.join(format!("{PREFIX}{run}.{}", ticket.map(|ticket| ticket.to_string()).unwrap_or_default()))
+    data_dir.join(format!("{PREFIX}{run}.{}", ticket.map_or_default(|ticket| ticket.to_string())))
 }
 
 fn parse(name: &str) -> Option<RunSuccess> {

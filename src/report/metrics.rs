@@ -139,7 +139,7 @@ impl Metrics {
         let Ok(mut exported_paths) = self.leadership.exported_faults.lock() else { return };
         let paths = view.replication_faults.iter().map(|fault| ByPath {
             member: fault.member.to_string(),
-            address: view.member(&fault.member).map(|it| it.gossip_addr.to_string()).unwrap_or_default(),
+            address: view.member(&fault.member).map_or_default(|it| it.gossip_addr.to_string()),
             peer: fault.peer.to_string(),
             protocol: LabelValue(fault.cause.as_str()),
         });

@@ -350,7 +350,7 @@ impl Source for Inventory {
             faults: faults.collect_map(),
             waiting: state.polls.waiting_count(),
             warnings: state.polls.warnings(),
-            excerpt: state.polls.failure().map(|failure| failure.excerpt.clone()).unwrap_or_default(),
+            excerpt: state.polls.failure().map_or_default(|failure| failure.excerpt.clone()),
         }
     }
 

@@ -178,7 +178,7 @@ fn error_text(diagnostic: &Diagnostic) -> String {
     }
     if let Some(range) = &diagnostic.range {
         let snippet = diagnostic.snippet.as_ref();
-        let context = snippet.and_then(|it| it.context.as_ref()).map(|it| format!(", in {it}")).unwrap_or_default();
+        let context = snippet.and_then(|it| it.context.as_ref()).map_or_default(|it| format!(", in {it}"));
         add(format_args!("  on {} line {}{context}:\n", range.filename, range.start.line));
         if let Some(snippet) = snippet {
             add(format_args!("  {:>3}: {}\n\n", range.start.line, snippet.code));

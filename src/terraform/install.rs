@@ -174,7 +174,7 @@ fn client(base_url: &str) -> Result<reqwest::Client, InstallError> {
 
 async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError> {
     let download_error = |error: reqwest::Error| {
-        let proxy_suffix = error.url().map(http_client::proxy_hint).unwrap_or_default();
+        let proxy_suffix = error.url().map_or_default(http_client::proxy_hint);
         let reason = if error.is_status() { error.without_url().to_string() } else { tls::format_causes(&error) }
             + &proxy_suffix;
         InstallError::Download { url: url.to_owned(), reason }

@@ -19,12 +19,12 @@ pub(super) type ModuleFiles = Vec<(PathBuf, String)>;
 /// Returns the first error in each file, with its location. Empty if the module is not in a local directory.
 pub fn errors(task: &TaskSpec) -> Vec<String> {
     let Work::Terraform(work) = &task.work else { return Vec::new() };
-    local_directory(work).map(errors_from).unwrap_or_default()
+    local_directory(work).map_or_default(errors_from)
 }
 
 /// Returns the files of a local module and of the local modules that it calls, except those with a syntax error.
 pub(super) fn local_configuration(work: &TerraformWork) -> Vec<ModuleFiles> {
-    local_directory(work).map(|module| read_modules(module).0).unwrap_or_default()
+    local_directory(work).map_or_default(|module| read_modules(module).0)
 }
 
 fn local_directory(work: &TerraformWork) -> Option<&Path> {

@@ -24,7 +24,7 @@ pub(crate) struct History {
 /// Returns the latest runs of all tasks, or the full history of one, if a leader responds. The list is sorted by
 /// wall-clock time, so runs from a leader whose clock is hours behind are never among the latest.
 pub(crate) fn read(api_client: &ApiClient, task: Option<&str>) -> Option<Vec<RunBody>> {
-    let path = format!("/v1/runs?limit=200{}", task.map(|task| format!("&task={task}")).unwrap_or_default());
+    let path = format!("/v1/runs?limit=200{}", task.map_or_default(|task| format!("&task={task}")));
     let runs: Runs = api_client.get(&path).filter(|response| response.status == 200)?.json();
     runs.stale_since.is_none().then_some(runs.runs)
 }

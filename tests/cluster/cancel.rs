@@ -21,7 +21,7 @@ fn cancelled(site: &Site, number: usize, task: &str) -> String {
     eventually(&format!("{} tells that the run of {task} was cancelled", site[number].id), || {
         let Some(tasks) = site[number].tasks() else { return false };
         let event = tasks[task].events.iter().flatten().next().cloned();
-        error = event.and_then(|event| event.error).map(|error| error.message).unwrap_or_default();
+        error = event.and_then(|event| event.error).map_or_default(|error| error.message);
         error.starts_with("canceled by ")
     });
     error

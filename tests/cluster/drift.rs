@@ -66,7 +66,7 @@ fn reported_drift_survives_failover_and_clears_after_the_next_run() {
     tamper(&site);
     let mut found = Value::Null;
     eventually("the drift is found", || {
-        found = task(&site, 2).map(|task| task["drift"]["found"].clone()).unwrap_or_default();
+        found = task(&site, 2).map_or_default(|task| task["drift"]["found"].clone());
         found.is_object()
     });
     let text = found["text"].as_str().unwrap();
@@ -77,7 +77,7 @@ fn reported_drift_survives_failover_and_clears_after_the_next_run() {
     let run = found["run"].as_str().unwrap();
     let mut log = String::new();
     eventually("the log of the look is there", || {
-        log = site[1].get(&format!("/v1/runs/{run}/log")).map(|answer| answer.body).unwrap_or_default();
+        log = site[1].get(&format!("/v1/runs/{run}/log")).map_or_default(|answer| answer.body);
         log.contains("by hand") && log.contains("drift-check")
     });
     let told = site.command(1, &["task", "logs", "-run", run, "net"]);

@@ -44,7 +44,7 @@ fn open_gate(site: &Site) {
 }
 
 fn task(site: &Site, agent: usize) -> Value {
-    site[agent].get("/v1/cluster/tasks").map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+    site[agent].get("/v1/cluster/tasks").map_or_default(|answer| answer.json::<Value>()["tasks"][0].clone())
 }
 
 fn wait_success(site: &Site, agent: usize) {

@@ -31,7 +31,7 @@ fn a_machine_from_the_old_image_changes_nothing_and_leaves_no_warning() {
         join(&mut site, id);
     }
     site.wait_leader(3, &[3, 4, 5]);
-    let read = |site: &Site, path| site[3].get(path).map(|response| response.body).unwrap_or_default();
+    let read = |site: &Site, path| site[3].get(path).map_or_default(|response| response.body);
     eventually("the new argument is a revision", || read(&site, "/v1/tasks/lb/history").contains("files of b"));
 
     use_image(&mut site, "old");

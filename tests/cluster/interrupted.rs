@@ -14,7 +14,7 @@ pub(crate) fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
 }
 
 fn log(site: &Site, agent: usize, run: &str) -> String {
-    site[agent].get(&format!("/v1/runs/{run}/log")).map(|answer| answer.body).unwrap_or_default()
+    site[agent].get(&format!("/v1/runs/{run}/log")).map_or_default(|answer| answer.body)
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn the_log_of_a_run_that_a_step_down_interrupts_is_stored_to_its_end() {
     site.bootstrap();
     let mut run = String::new();
     eventually("it runs", || {
-        run = runs(&site, 0, "talk").first().map(|run| run["id"].as_str().unwrap().to_owned()).unwrap_or_default();
+        run = runs(&site, 0, "talk").first().map_or_default(|run| run["id"].as_str().unwrap().to_owned());
         !run.is_empty() && log(&site, 0, &run).contains("begun")
     });
     assert!(site.command(0, &["step-down"]).status.success());

@@ -53,7 +53,7 @@ fn request_run(site: &Site, agent: usize) -> bool {
 }
 
 fn task(site: &Site, agent: usize) -> Value {
-    site[agent].get("/v1/cluster/tasks").map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+    site[agent].get("/v1/cluster/tasks").map_or_default(|answer| answer.json::<Value>()["tasks"][0].clone())
 }
 
 fn wait_succeeds(site: &Site, agent: usize) -> bool {

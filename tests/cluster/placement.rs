@@ -26,7 +26,7 @@ fn task(name: &str, run_on: &str) -> String {
 
 fn executors(site: &Site, number: usize) -> Vec<ExecutorBody> {
     let answer = site[number].get("/v1/cluster/executors").filter(|answer| answer.status == 200);
-    answer.map(|answer| answer.json::<Executors>().executors).unwrap_or_default()
+    answer.map_or_default(|answer| answer.json::<Executors>().executors)
 }
 
 fn now(site: &Site, number: usize, name: &str) -> Option<ClusterTaskBody> {

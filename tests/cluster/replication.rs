@@ -8,7 +8,7 @@ fn enabled(site: &Site, number: usize, task: &str) -> Option<bool> {
 }
 
 fn names(site: &Site, number: usize) -> Vec<String> {
-    site[number].tasks().map(|tasks| tasks.into_keys().collect()).unwrap_or_default()
+    site[number].tasks().map_or_default(|tasks| tasks.into_keys().collect())
 }
 
 #[test]

@@ -189,7 +189,7 @@ fn said(site: &Site, agent: usize, words: &[&str]) -> String {
 
 fn task(site: &Site, agent: usize, name: &str) -> Value {
     let answer = site[agent].get(&format!("/v1/cluster/tasks?task={name}"));
-    answer.map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+    answer.map_or_default(|answer| answer.json::<Value>()["tasks"][0].clone())
 }
 
 /// Returns the outcomes of a task's runs, latest first.

@@ -123,7 +123,7 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
         }
     };
     let task = |site: &Site| {
-        site[2].get("/v1/cluster/tasks").map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+        site[2].get("/v1/cluster/tasks").map_or_default(|answer| answer.json::<Value>()["tasks"][0].clone())
     };
     let is_guarded = |site: &Site, name: &str| {
         let task = task(site);
@@ -219,9 +219,8 @@ fn a_delegated_module_keeps_its_instances_without_a_pending_plan_or_a_new_revisi
         json!(module)
     );
     site.bootstrap();
-    let task = |site: &Site| {
-        site[1].get("/v1/cluster/tasks").map(|it| it.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
-    };
+    let task =
+        |site: &Site| site[1].get("/v1/cluster/tasks").map_or_default(|it| it.json::<Value>()["tasks"][0].clone());
     let has_applied = |site: &Site, id: &str| device.join(id).exists() && task(site)["run"].is_null();
     until("the first apply", || has_applied(&site, "w3"));
 

@@ -54,7 +54,7 @@ fn the_agent_ignores_all_proxy_but_its_runs_inherit_it() {
 fn refusing_proxy() -> (String, mpsc::Receiver<String>) {
     let (sender, seen) = mpsc::channel();
     let proxy = accept(move |stream| {
-        drop(sender.send(Request::read(&stream).map(|request| request.raw_head).unwrap_or_default()));
+        drop(sender.send(Request::read(&stream).map_or_default(|request| request.raw_head)));
         Response::new(403, "").write(&stream)
     });
     (proxy.to_string(), seen)

@@ -8,7 +8,7 @@ use test_support::{Consul, Site, until};
 use crate::harness;
 
 fn get(site: &Site, agent: usize, path: &str) -> Value {
-    site[agent].get(path).map(|answer| answer.json()).unwrap_or_default()
+    site[agent].get(path).map_or_default(|answer| answer.json())
 }
 
 fn task(site: &Site, agent: usize) -> Value {

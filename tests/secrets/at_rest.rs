@@ -220,7 +220,7 @@ fn an_agent_without_the_key_gives_up_leadership_and_raises_an_alarm() {
     site.wait_leader(1, &[0, 1, 2]);
     eventually("the tasks go on", || knows_tasks(&site, 1));
     eventually("it says why", || {
-        let alarms = site.view(0).map(|shown| shown.alarms).unwrap_or_default();
+        let alarms = site.view(0).map_or_default(|shown| shown.alarms);
         alarms.iter().any(|alarm| alarm.contains("which this agent does not have"))
     });
 

@@ -226,7 +226,7 @@ fn removing_any_agent_rule_breaks_an_invariant() {
 /// Asserts that some seed up to `max_seed` violates `invariant`, if the scenario is selected.
 fn assert_violates(scenario: &Scenario, disabled: Option<Rule>, defect: &str, invariant: &str, max_seed: u64) {
     if is_selected(scenario.name) {
-        let run = |seed| run(scenario, disabled.map(Rules::without).unwrap_or_default(), seed, false);
+        let run = |seed| run(scenario, disabled.map_or_default(Rules::without), seed, false);
         let found = find_violation(scenario.name, defect, &[invariant], max_seed, run);
         assert!(found.is_some(), "{defect}: {invariant} holds");
     }

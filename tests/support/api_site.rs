@@ -50,8 +50,7 @@ impl ApiSite {
         for agent in &agents {
             let (id, addr) = (&agent.id, agent.addr);
             let head = format!("id = \"{id}\"\nhttp_addr = \"{addr}\"\ndata_dir = \"data\"\nlog_level = \"DEBUG\"\n");
-            let cluster =
-                config.as_ref().map(|config| config.high_availability(agent.gossip, &join)).unwrap_or_default();
+            let cluster = config.as_ref().map_or_default(|config| config.high_availability(agent.gossip, &join));
             fs::write(agent.config(), format!("{head}{cluster}{text}")).unwrap();
         }
         Self { agents, dir }

@@ -80,7 +80,7 @@ fn a_newly_started_agent_lists_past_leaders() {
 fn leadership_terms(site: &test_support::ApiSite, agent: usize) -> Vec<(u64, String, String)> {
     // An agent that has just started does not respond immediately.
     let answer = site.send(agent, "GET", "/v1/cluster?full=true", None, None);
-    let body = answer.map(|(_, body)| body).unwrap_or_default();
+    let body = answer.map_or_default(|(_, body)| body);
     let all = body["details"]["leaderships"].as_array().cloned().unwrap_or_default();
     let text = test_support::api_site::text;
     all.iter().map(|of| (of["epoch"].as_u64().unwrap_or_default(), text(&of["leader"]), text(&of["end"]))).collect()

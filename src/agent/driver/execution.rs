@@ -97,7 +97,7 @@ impl Execution {
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
         let leases = Arc::new(DelegatedLeases::new(seeds.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
-        let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
+        let variable_files = settings.tasks.reload.as_ref().map_or_default(|files| files.variable_files());
         let sources = LocalModules::new(&data_dir, &settings.runs.working_dir, variable_files);
         let config = settings.tasks.reload.clone().map(|files| files as Arc<dyn ConfigOnDisk>);
         let module_reader = Arc::new(LocalModuleReader::new(sources, config));

@@ -128,7 +128,7 @@ impl Sources {
     fn sync_reports(&mut self) {
         self.reports.retain(|id, _| self.watched.contains_key(id));
         for id in self.watched.keys() {
-            let address = || self.registry.get(id).map(|source| source.health().address).unwrap_or_default();
+            let address = || self.registry.get(id).map_or_default(|source| source.health().address);
             self.reports
                 .entry(id.clone())
                 .or_insert_with(|| SourceReport { address: address(), ..SourceReport::default() });

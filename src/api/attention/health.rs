@@ -68,7 +68,7 @@ fn member<'a>(cluster: &'a Cluster, id: &str) -> Option<&'a Member> {
 
 fn address_suffix(cluster: &Cluster, id: &str) -> String {
     let address = member(cluster, id).map(|member| &member.gossip_address).filter(|address| !address.is_empty());
-    address.map(|address| format!(" at {address}")).unwrap_or_default()
+    address.map_or_default(|address| format!(" at {address}"))
 }
 
 #[cfg(test)]

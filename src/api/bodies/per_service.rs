@@ -18,7 +18,7 @@ pub struct PerServiceBody {
 impl PerServiceBody {
     pub(crate) fn new(task: &TaskReport) -> Self {
         Self {
-            failed: task.service_failures.as_ref().map(|failures| failures.reasons.clone()).unwrap_or_default(),
+            failed: task.service_failures.as_ref().map_or_default(|failures| failures.reasons.clone()),
             kept_failing: task.services_with_kept_failing.clone(),
         }
     }

@@ -52,7 +52,7 @@ async fn all_problems(
         Err(error) => Err(error.to_string()),
     };
     let definitions = if attention::needs_definitions(cluster) {
-        query_leader::<TasksResponse>(context, call, GET_TASKS).await.map(|response| response.tasks).unwrap_or_default()
+        query_leader::<TasksResponse>(context, call, GET_TASKS).await.map_or_default(|response| response.tasks)
     } else {
         Vec::new()
     };

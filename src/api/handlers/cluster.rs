@@ -152,7 +152,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
 fn replication_faults(view: &View) -> Vec<ReplicationFaultBody> {
     let bodies = faults::describe(view).into_iter().map(|(member, cause, text)| ReplicationFaultBody {
         member: member.to_string(),
-        address: view.member(member).map(|it| it.gossip_addr.to_string()).unwrap_or_default(),
+        address: view.member(member).map_or_default(|it| it.gossip_addr.to_string()),
         protocol: cause.as_str().to_owned(),
         text,
     });
@@ -193,7 +193,7 @@ async fn add_health_and_history(
     let Some(service) = &context.handle.member_health else { return };
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (member_health, past_leaders) = tokio::join!(service.all(), service.past_leaders(&snapshot.past_leaders));
-    let roles = context.handle.authorizer.admit(call.caller).map(|(_, roles)| roles).unwrap_or_default();
+    let roles = context.handle.authorizer.admit(call.caller).map_or_default(|(_, roles)| roles);
     let is_visible = |task: &&String| roles.allows_task(Role::Read, task);
     let reads_all_tasks = roles.allows(&RequiredPermission::new(Role::Read, Scope::Global));
     let health_body = |health: &MemberHealth| MemberHealthBody {

@@ -70,8 +70,7 @@ pub(super) fn authorize_references(context: &LeaderContext<'_>, call: &Call<'_>,
     if new_permissions.is_empty() {
         return Ok(());
     }
-    let existing_permissions =
-        context.tasks.specs.get(&spec.name).map(|it| required_permissions(it)).unwrap_or_default();
+    let existing_permissions = context.tasks.specs.get(&spec.name).map_or_default(|it| required_permissions(it));
     for permission in new_permissions.iter().filter(|permission| !existing_permissions.contains(permission)) {
         access::authorize(call.caller, context.roles, permission)?;
     }

@@ -70,7 +70,7 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
 pub(super) fn failed_service_warnings(context: &LeaderContext<'_>, task: &str) -> Vec<String> {
     let tasks = context.handle.tasks();
     let report = tasks.tasks.get(task).map(|report| super::access::visible_task(report, context.roles));
-    report.map(|report| PerServiceBody::new(&report).failure_lines()).unwrap_or_default()
+    report.map_or_default(|report| PerServiceBody::new(&report).failure_lines())
 }
 
 /// Returns the leader's warnings about a task, and which agents are missing the program of a submitted command.

@@ -33,8 +33,7 @@ pub(crate) async fn status(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
         per_service: reports
             .tasks
             .get(name)
-            .map(|task| PerServiceBody::new(&access::visible_task(task, context.roles)))
-            .unwrap_or_default(),
+            .map_or_default(|task| PerServiceBody::new(&access::visible_task(task, context.roles))),
         next: reports
             .tasks
             .get(name)
@@ -161,7 +160,7 @@ fn relevant_obstacles(stage: WaitStage, mut obstacles: Vec<ObstacleBody>) -> Vec
 }
 
 fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
-    reports.tasks.get(task).map(|report| obstacle_bodies(report)).unwrap_or_default()
+    reports.tasks.get(task).map_or_default(|report| obstacle_bodies(report))
 }
 
 pub(super) fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {

@@ -50,7 +50,7 @@ impl fmt::Display for Proxy {
     /// Formats the proxy without its credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { url, variable } = self;
-        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        let port = url.port().map_or_default(|port| format!(":{port}"));
         let (scheme, host) = (url.scheme(), url.host_str().unwrap_or_default());
         write!(f, "the proxy {scheme}://{host}{port} from ")?;
         match variable {
@@ -89,7 +89,7 @@ impl Proxies {
             let (variable, value) = first_set(names)?;
             Proxy::parse(&value, Some(variable))
         };
-        let exceptions = first_set(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
+        let exceptions = first_set(["NO_PROXY", "no_proxy"]).map_or_default(|(_, list)| list.to_lowercase());
         Self {
             http: proxy(["HTTP_PROXY", "http_proxy"]),
             https: proxy(["HTTPS_PROXY", "https_proxy"]),

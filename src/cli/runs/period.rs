@@ -125,8 +125,7 @@ mod tests {
     fn period(since: &str, until: &str) -> [String; 2] {
         let now = DateTime::parse_from_rfc3339("2026-11-23T03:13:00+01:00").unwrap();
         let [since, until] = [since, until].map(|text| TimeArg::parse(text).ok());
-        resolve(since, until, &now)
-            .map(|time| time.map(|time| time.format("%d %T%:::z").to_string()).unwrap_or_default())
+        resolve(since, until, &now).map(|time| time.map_or_default(|time| time.format("%d %T%:::z").to_string()))
     }
 
     #[test]

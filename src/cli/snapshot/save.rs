@@ -113,9 +113,9 @@ fn save_from_data_dir(directory: &Path, file: &mut TempSnapshot) -> Result<(), S
         ));
     }
     let origin = Origin {
-        cluster_name: durable.bootstrap.formed.map(|proposal| proposal.name).unwrap_or_default(),
+        cluster_name: durable.bootstrap.formed.map_or_default(|proposal| proposal.name),
         cluster: durable.cluster.unwrap_or(ClusterId([0; 16])),
-        epoch: durable.promised.map(|promise| promise.epoch).unwrap_or_default(),
+        epoch: durable.promised.map_or_default(|promise| promise.epoch),
         agent: durable.id,
         source: Source::DataDir,
     };

@@ -74,7 +74,7 @@ fn paragraph(
     let wrap_text = |text: String| view.wrap(&text, INDENT, usize::MAX);
     let subject = if problem.subject.is_task() { format!("task {}: ", problem.subject.name) } else { String::new() };
     let since = problem.since.as_deref().and_then(|since| time::parse(since, &now));
-    let age = since.map(|since| format!(" (for {})", time::format_duration(now - since))).unwrap_or_default();
+    let age = since.map_or_default(|since| format!(" (for {})", time::format_duration(now - since)));
     let mut lines = wrap_text(format!("{subject}{}{age}", problem.text));
     for step in problem.advice().steps {
         lines.extend(wrap_text(format!("{}:", step.label)));

@@ -187,7 +187,7 @@ impl<'a> Digest<'a> {
         let (task, is_failing) = (self.task, self.status == SummaryStatus::Failing);
         let remaining = |until: &str| Some(time::format_rough(time::parse(until, &self.now)? - self.now));
         if task.activity.state == ActivityState::Running {
-            let progress = task.activity.progress.as_ref().map(tasks::format_progress).unwrap_or_default();
+            let progress = task.activity.progress.as_ref().map_or_default(tasks::format_progress);
             return Some(match self.status.known() {
                 Some(SummaryStatus::Running) => progress.trim_start_matches(", ").to_owned(),
                 Some(SummaryStatus::InSync) if task.drift.as_ref().is_some_and(|it| it.repeated) => {

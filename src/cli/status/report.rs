@@ -59,8 +59,7 @@ fn fetch_once(client: &Client, index: Option<u64>) -> Result<Report, ClientError
 fn build_report(client: &Client, cluster_json: &Value) -> Result<Report, ClientError> {
     let mut cluster: Cluster = client.deserialize(cluster_json)?;
     let full_cluster = client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok();
-    let vitals =
-        full_cluster.and_then(|full_cluster| full_cluster.details).map(|details| details.vitals).unwrap_or_default();
+    let vitals = full_cluster.and_then(|full_cluster| full_cluster.details).map_or_default(|details| details.vitals);
     if let Some(details) = &mut cluster.details {
         details.vitals.clone_from(&vitals);
     }
@@ -74,7 +73,7 @@ fn build_report(client: &Client, cluster_json: &Value) -> Result<Report, ClientE
         Err(error) => Err(error.to_string()),
     };
     // Agents that store no Terraform state reject this request.
-    let states = client.fetch::<States>(GET_STATES).map(|response| response.states).unwrap_or_default();
+    let states = client.fetch::<States>(GET_STATES).map_or_default(|response| response.states);
     let inputs = AttentionInputs {
         cluster: &cluster,
         tasks: tasks.as_ref().map_err(String::as_str),
@@ -107,7 +106,7 @@ fn fetch_problems(client: &Client, inputs: AttentionInputs<'_>) -> Vec<ProblemBo
         return list.problems;
     }
     let definitions = if attention::needs_definitions(inputs.cluster) {
-        client.fetch::<TasksResponse>(GET_TASKS).map(|response| response.tasks).unwrap_or_default()
+        client.fetch::<TasksResponse>(GET_TASKS).map_or_default(|response| response.tasks)
     } else {
         Vec::new()
     };

@@ -26,7 +26,7 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, view: View) -> Strin
         table.row(vec![plain("-> ".repeat(depth) + &link.name), state, plain(links.join("; "))]);
         if let Some(reason) = link.sync.reason.as_ref().filter(|_| link.name != shown_task) {
             let style = sync::style(&link.sync);
-            let error = link.summary.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+            let error = link.summary.error.as_ref().map_or_default(|error| format!(": {error}"));
             let advice = reason.advice(link.next.as_ref());
             table.note(style, &format!("{}{error}", advice.reason), usize::MAX);
             table.lines(style, sync::step_lines(&advice));

@@ -107,7 +107,7 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     batch.run_step(|name, _| {
         let requested_run =
             RequestedRun::send(&client, name, args.endpoint(name)).map_err(|error| Failure::new(error.to_string()))?;
-        let details = override_note(&requested_run.response).map(|note| format!("    {note}\n")).unwrap_or_default();
+        let details = override_note(&requested_run.response).map_or_default(|note| format!("    {note}\n"));
         let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);
         Ok(step_result)

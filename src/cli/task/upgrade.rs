@@ -43,7 +43,7 @@ fn versions(revision: &RevisionBody) -> BTreeMap<String, String> {
 /// One line for the revision, and one for each module or provider that differs.
 pub(super) fn render_diff(Upgrade { from, to, .. }: &Upgrade) -> String {
     let from = from.as_ref();
-    let (old_versions, new_versions) = (from.map(versions).unwrap_or_default(), versions(to));
+    let (old_versions, new_versions) = (from.map_or_default(versions), versions(to));
     let mut lines = vec![format!("Revision {} -> {}", from.map_or("none", |from| &from.id), to.id)];
     for name in old_versions.keys().chain(new_versions.keys()).collect_set() {
         let [old, new] = [&old_versions, &new_versions].map(|by_name| by_name.get(name).map_or("none", String::as_str));

@@ -131,7 +131,7 @@ fn success_message(args: &WaitArgs, body: &WaitBody) -> String {
         (Some(name), _) => format!("Instance '{name}' was added: {tasks}"),
         (_, Some(name)) if body.seen == Some(true) => format!("Instance '{name}' was removed: {tasks}"),
         (_, Some(name)) => {
-            let hint = body.hint.as_ref().map(|hint| format!(" {hint}")).unwrap_or_default();
+            let hint = body.hint.as_ref().map_or_default(|hint| format!(" {hint}"));
             format!("Instance '{name}' was never seen, so check its name.{hint} Not found in: {tasks}")
         }
         (None, None) => format!("Applied: {tasks}"),

@@ -23,7 +23,7 @@ pub(super) fn print_once(text: &str) {
 /// Prints the warnings that were found when a task file was read.
 pub(super) fn print_from_file(task: &TaskFile) {
     for finding in &task.warnings {
-        let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
+        let help = finding.help.as_ref().map_or_default(|help| format!(" ({help})"));
         print_stderr(&format!("==> {finding}{help}"));
     }
 }

@@ -121,7 +121,7 @@ impl Leadership {
 
     /// Returns the voters that are alive, but have not shown this leader in time that they stored its epoch.
     pub(crate) fn voters_without_epoch(&self, now: Now) -> Vec<MemberId> {
-        self.election.leader_state().map(|it| it.voters_without_epoch(&self.node, now)).unwrap_or_default()
+        self.election.leader_state().map_or_default(|it| it.voters_without_epoch(&self.node, now))
     }
 
     /// Wraps `body` in this agent's header. Returns `None` after a fatal event, when nothing may be sent.

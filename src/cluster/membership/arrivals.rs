@@ -71,7 +71,7 @@ impl ArrivalLog {
         let mut sender =
             Sender { instance: src.instance, from, advertised: src.gossip_addr, down_streak: Streak::default() };
         if is_down {
-            sender.down_streak = self.senders.get(&src.id).map(|existing| existing.down_streak).unwrap_or_default();
+            sender.down_streak = self.senders.get(&src.id).map_or_default(|existing| existing.down_streak);
             sender.down_streak.add(now);
         }
         if let Some(existing) = self.senders.get_mut(&src.id) {

@@ -99,8 +99,9 @@ fn auth(
     let has_credentials = non_empty(auth.username.as_ref()).or(non_empty(auth.password.as_ref())).is_some();
     let is_enabled = auth.enabled.as_ref().map_or(has_credentials, |enabled| enabled.value);
     let mut secret = |raw: Option<&Spanned<String>>, key: &str| {
-        raw.map(|raw| secret::credential(raw, ("consul", key), true, is_single_line, config_context, problems))
-            .unwrap_or_default()
+        raw.map_or_default(|raw| {
+            secret::credential(raw, ("consul", key), true, is_single_line, config_context, problems)
+        })
     };
     is_enabled
         .then(|| (secret(auth.username.as_ref(), "auth.username"), secret(auth.password.as_ref(), "auth.password")))
@@ -199,7 +200,7 @@ pub(super) fn vault(
         home.as_deref(),
     );
     if let Some(Err(error)) = token_path.as_deref().map(quorate_base::text_file::read_secret) {
-        let name = token_path.as_deref().map(quorate_base::text_file::name).unwrap_or_default();
+        let name = token_path.as_deref().map_or_default(quorate_base::text_file::name);
         let diagnostic = if error.is_not_found() {
             Diagnostic::warning(format!("`vault_agent_token_file` does not exist yet: {name}"))
                 .help("the agent waits until Vault Agent has written it")

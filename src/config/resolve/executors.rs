@@ -55,7 +55,7 @@ pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Diagnost
         let message = format!("`capacity` must be a number from 1 to {CAPACITY_MAX}");
         problems.add(Diagnostic::error(message).at(&configured.span, label).help(help));
     }
-    let labels = raw.labels.as_ref().map(|it| labels(&it.value, problems)).unwrap_or_default();
+    let labels = raw.labels.as_ref().map_or_default(|it| labels(&it.value, problems));
     if let Some(configured) = raw.labels.as_ref().filter(|configured| configured.value.len() > LABELS_MAX) {
         let message = format!("an agent can have at most {LABELS_MAX} `labels`");
         problems.add(Diagnostic::error(message).at(&configured.key, format!("{} labels", configured.value.len())));
@@ -88,7 +88,7 @@ pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Diagnostics
     }
     let spread = spread.as_ref().is_some_and(|it| it.value);
     let run_on = RunOn {
-        labels: required_labels.as_ref().map(|it| labels(&it.value, problems)).unwrap_or_default(),
+        labels: required_labels.as_ref().map_or_default(|it| labels(&it.value, problems)),
         ids: member_ids,
         spread,
     };

@@ -71,7 +71,7 @@ fn resolve_inventory(
         env: run_options::run_env(raw.run_env.as_ref(), problems),
         run_as: raw.run_as.as_ref().and_then(|raw| run_options::run_as(raw, problems)),
         no_new_privs: raw.no_new_privs.as_ref().is_some_and(|it| it.value),
-        limits: raw.limits.as_ref().map(|raw| run_options::limits(&raw.value, problems)).unwrap_or_default(),
+        limits: raw.limits.as_ref().map_or_default(|raw| run_options::limits(&raw.value, problems)),
         ..RunOptions::default()
     };
     if raw.command.is_none() {

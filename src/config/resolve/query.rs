@@ -33,7 +33,7 @@ impl QueryUse {
 
 /// Returns a string value, or an empty string if it is unset.
 pub(super) fn text(raw: Option<&Spanned<String>>) -> String {
-    raw.map(|raw| raw.value.clone()).unwrap_or_default()
+    raw.map_or_default(|raw| raw.value.clone())
 }
 
 /// Returns a string map without its spans.
@@ -156,7 +156,7 @@ pub(super) fn kv(entry: &Entry, usage: QueryUse, problems: &mut Diagnostics) -> 
     let raw = RawConsulKv::read(&entry.value, &format!("{block_name}.consul-kv"), problems)?;
     let use_as_input =
         resolve_use_as_input(usage, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
-    let path = raw.path.as_ref().map(|path| path.value.trim_start_matches('/').to_owned()).unwrap_or_default();
+    let path = raw.path.as_ref().map_or_default(|path| path.value.trim_start_matches('/').to_owned());
     if path.is_empty() {
         if !raw.invalid_keys.contains(&"path") {
             let span: &Span = raw.path.as_ref().map_or(&entry.key_span, |path| &path.span);

@@ -144,8 +144,7 @@ pub(crate) fn warn_ineffective_rollout(
         .blocked_at(clock::wall().to_utc())
         .filter(|blocked_period| !blocked_period.is_exact);
     if let Some((blocked_period, key)) = blocked_period.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
-        let date_suffix =
-            blocked_period.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
+        let date_suffix = blocked_period.until.map_or_default(|until| format!(" before {}", until.date_naive()));
         let warning =
             Diagnostic::agent_warning(format!("the windows of task {} have no opening{date_suffix}", spec.name));
         let help = "check the window schedules; `never_in` takes precedence over `only_in`";
@@ -196,7 +195,7 @@ fn target(raw: RawTarget, problems: &mut Diagnostics) -> Target {
         let diagnostic = Diagnostic::error("a target's `max_parallel` must be 1 or more");
         problems.add(diagnostic.at(&setting.span, "its tasks would never run").help("omit it to use the default of 1"));
     }
-    let min_interval = raw.min_interval.map(|it| it.value).unwrap_or_default();
+    let min_interval = raw.min_interval.map_or_default(|it| it.value);
     Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval }
 }
 

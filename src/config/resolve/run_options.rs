@@ -36,7 +36,7 @@ pub(super) fn task(task: &RawTask, work: &Work, condition: &Condition, problems:
         env: run_env(task.run_env.as_ref(), problems),
         run_as: task.run_as.as_ref().and_then(|raw| run_as(raw, problems)),
         no_new_privs: task.no_new_privs.as_ref().is_some_and(|it| it.value),
-        limits: task.limits.as_ref().map(|raw| limits(&raw.value, problems)).unwrap_or_default(),
+        limits: task.limits.as_ref().map_or_default(|raw| limits(&raw.value, problems)),
         sensitive: sensitive_variable_names(task, work, problems),
         revokes_secrets: task.policy.iter().flat_map(|policy| &policy.value.revoke_secrets).any(|it| it.value),
         review: review(task, work, problems),

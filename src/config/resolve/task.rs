@@ -102,7 +102,7 @@ pub(crate) fn resolve_task(
     queries.extend(inputs.iter().flat_map(ModuleInput::queries));
     let guards = policy::guards(task, &queries, problems);
     let spec = TaskSpec {
-        description: task.description.as_ref().map(|it| it.value.clone()).unwrap_or_default(),
+        description: task.description.as_ref().map_or_default(|it| it.value.clone()),
         enabled: task.enabled.as_ref().is_none_or(|it| it.value),
         buffer: buffer::task(task.buffer_period.as_ref(), context.buffer, &condition, problems),
         retry,

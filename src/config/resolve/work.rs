@@ -46,8 +46,8 @@ pub(super) fn work(
     let providers = task.providers.iter().flat_map(|list| &list.value);
     check_providers(providers.clone(), problems);
     let providers = providers.map(|it| it.value.clone()).collect();
-    let module = module.map(|module| self::module(module, config_context, problems)).unwrap_or_default();
-    let version = task.version.as_ref().map(|it| it.value.clone()).unwrap_or_default();
+    let module = module.map_or_default(|module| self::module(module, config_context, problems));
+    let version = task.version.as_ref().map_or_default(|it| it.value.clone());
     let (variables, quoted) = variables::variables(task, &module, format, config_context, problems);
     (Work::Terraform(TerraformWork { module, version, providers, variables }), quoted)
 }

@@ -81,7 +81,7 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         "revoke_secrets": revokes_secrets.then_some(true),
     })));
     let buffer_period = (matches!(trigger, Condition::Schedule { .. }) || *buffer != context.buffer).then(|| {
-        let (min, max) = buffer.map(|Buffer { min, max }| (min, max)).unwrap_or_default();
+        let (min, max) = buffer.map_or_default(|Buffer { min, max }| (min, max));
         json!({"enabled": buffer.is_some(), "min": duration::show(min), "max": duration::show(max)})
     });
     let conditions: Option<Value> = match trigger {

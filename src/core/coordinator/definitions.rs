@@ -45,7 +45,7 @@ use crate::task::TaskName;
 /// Returns the ID that identifies this agent's data directory in a revision, and the agent's process generation.
 pub fn local_process(view: &View) -> (String, u64) {
     let local_member = view.members.iter().find(|member| member.id == view.observer);
-    local_member.map(|member| (quorate_proto::hex(&member.instance.0[..6]), member.generation)).unwrap_or_default()
+    local_member.map_or_default(|member| (quorate_proto::hex(&member.instance.0[..6]), member.generation))
 }
 
 /// Returns the agents that can become the leader, according to the leader's view.

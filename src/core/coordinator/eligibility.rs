@@ -169,7 +169,7 @@ impl EligibilityTracker {
         let tied = reports.iter().filter(|(id, _)| best.contains(*id)).collect_map();
         self.ties.record_reports(&tied, &self.flagged_ineligible, executors, view, now);
         for id in live_ids {
-            let eligibility = reports.get(id).map(|report| report.eligibility).unwrap_or_default();
+            let eligibility = reports.get(id).map_or_default(|report| report.eligibility);
             let rank = match shortfalls.get(id) {
                 None => Rank::Unknown,
                 Some(_) if best.contains(id) => Rank::Best,

@@ -214,7 +214,7 @@ impl LeadershipState {
         let epoch = self.epoch();
         state.emit(Output::StopRuns { epoch: epoch.unwrap_or_default(), reason: reason.to_owned() });
         self.lost_epoch = epoch.or(self.lost_epoch);
-        for (caller, successor) in self.term.take().map(|term| term.step_down_callers).unwrap_or_default() {
+        for (caller, successor) in self.term.take().map_or_default(|term| term.step_down_callers) {
             state.emit(Output::Response(caller, Ok(ChangeResponse::SteppedDown(successor))));
         }
     }
@@ -567,8 +567,7 @@ fn carry_out(decisions: Vec<EligibilityDecision>, state: &mut State) {
     for decision in decisions {
         match decision {
             EligibilityDecision::MarkIneligible(member) => {
-                let cause =
-                    state.eligibility.drawback(&member).map(|it| format!(", because it {it}")).unwrap_or_default();
+                let cause = state.eligibility.drawback(&member).map_or_default(|it| format!(", because it {it}"));
                 warn!(%member, "member marked ineligible{cause}; other voters take precedence for leadership");
                 state.recorder.write([INELIGIBLE.put(member.as_str(), &state.time.wall.timestamp())]);
             }

@@ -371,7 +371,7 @@ impl ChangeError {
         let may_force = obstacle.kind.waiver() == Waiver::Force;
         let hint = if may_force { " (or bypass it once with -force; in the API: force=true)" } else { "" };
         let opens_at = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
-        let window_hint = opens_at.map(|at| format!(". The window next opens at {at}")).unwrap_or_default();
+        let window_hint = opens_at.map_or_default(|at| format!(". The window next opens at {at}"));
         Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{window_hint}{hint}"))
     }
 

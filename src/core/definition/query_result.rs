@@ -23,7 +23,7 @@ impl QueryResult {
     /// Hashes a result. Most changes affect only a few instances, so the unchanged prefix and suffix reuse their hashes
     /// from `previous`.
     pub(crate) fn new(data: Arc<Data>, previous: Option<&Self>) -> Self {
-        let (old, old_hashes) = previous.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();
+        let (old, old_hashes) = previous.map_or_default(|it| (it.data.instances(), it.hashes.as_slice()));
         let new = data.instances();
         let prefix_len = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let suffix_len = old[prefix_len..]

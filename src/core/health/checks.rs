@@ -243,7 +243,7 @@ impl DependencyChecks {
     }
 
     pub(super) fn expected_work(&self) -> ExpectedWork {
-        self.scope.as_ref().map(|scope| scope.expected_work()).unwrap_or_default()
+        self.scope.as_ref().map_or_default(|scope| scope.expected_work())
     }
 
     /// Returns the completed checks, each with its failure reason, if any. `process` is listed only while it fails.

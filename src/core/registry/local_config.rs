@@ -206,7 +206,7 @@ impl LocalConfig {
         Files {
             definition: self.position(name).map(|index| self.block_digests[index]),
             settings: None,
-            parts: module_scan.map(|module_scan| module_scan.code_digests.clone()).unwrap_or_default(),
+            parts: module_scan.map_or_default(|module_scan| module_scan.code_digests.clone()),
         }
     }
 }

@@ -250,7 +250,7 @@ impl<'a> Reconciler<'a> {
     fn mark_adopted(&mut self, name: &TaskName, mut files: Files, with_definition: bool) {
         let local_spec = if with_definition { self.registry.local_config.spec(name).cloned() } else { None };
         // The revision keeps the packages that this agent is missing.
-        let stored_parts = self.registry.entry(name).latest().map(|latest| latest.files().parts).unwrap_or_default();
+        let stored_parts = self.registry.entry(name).latest().map_or_default(|latest| latest.files().parts);
         for (key, digest) in stored_parts {
             files.parts.entry(key).or_insert(digest);
         }

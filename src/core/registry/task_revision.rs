@@ -140,9 +140,9 @@ impl TaskRevision {
     pub fn with_module(mut self, base: Option<&Self>, local_module: Option<&PackedModule>) -> Self {
         let Some(definition) = self.providers.definition(&self.spec) else { return self };
         let base = base.and_then(|base| Some((base, base.module.as_deref()?)));
-        let mut module = base.map(|(_, module)| module.clone()).unwrap_or_default();
-        self.layers = base.map(|(it, _)| it.layers.clone()).unwrap_or_default();
-        self.listing = base.map(|(it, _)| it.listing.clone()).unwrap_or_default();
+        let mut module = base.map_or_default(|(_, module)| module.clone());
+        self.layers = base.map_or_default(|(it, _)| it.layers.clone());
+        self.listing = base.map_or_default(|(it, _)| it.listing.clone());
         if !module.definition.has_same_source(&definition) {
             module.packages.clear();
             self.listing.clear();
@@ -378,7 +378,7 @@ impl TaskRevision {
     /// Returns the items of `this` that differ from `other`, ignoring pinned versions.
     pub(super) fn differences(this: Option<&Self>, other: Option<&Self>) -> Differences {
         let per_file = [this, other].into_iter().flatten().all(|it| !it.listing.is_empty());
-        let [this, other] = [this, other].map(|it| it.map(|it| it.item_hashes(per_file)).unwrap_or_default());
+        let [this, other] = [this, other].map(|it| it.map_or_default(|it| it.item_hashes(per_file)));
         let names = this.keys().chain(other.keys()).filter(|name| this.get(*name) != other.get(*name));
         // A package hash does not identify which files were edited.
         let value = |name: &String| if name.starts_with("module ") { None } else { this.get(name).copied() };

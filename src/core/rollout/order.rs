@@ -455,7 +455,7 @@ impl RolloutOrder {
 
     /// Returns the hashed names of the instances in [`Self::last_applied`].
     pub(crate) fn last_applied_names(&self, task: &str) -> BTreeSet<u64> {
-        self.nodes.get(task).map(DependencyNode::last_applied_names).unwrap_or_default()
+        self.nodes.get(task).map_or_default(DependencyNode::last_applied_names)
     }
 
     /// Returns the tasks that consume outputs.
@@ -621,8 +621,8 @@ impl RolloutOrder {
                 _ if cached.is_none() => continue,
                 _ => None,
             };
-            let [old_ids, new_ids] = [cached, latest.as_ref()]
-                .map(|instances| instances.map(|it| Arc::clone(&it.id_set)).unwrap_or_default());
+            let [old_ids, new_ids] =
+                [cached, latest.as_ref()].map(|instances| instances.map_or_default(|it| Arc::clone(&it.id_set)));
             affected.extend(self.index.affected_by(&old_ids, &new_ids));
             match latest {
                 Some(instances) => self.source_instances.insert(query.clone(), instances),

@@ -171,7 +171,7 @@ fn supersession(
     let is_of_known_age = record.token.epoch != Epoch(0) && record.token.epoch >= restore_epoch;
     let is_reported = index.unsaved_states.iter().any(|it| it.hash == record.hash);
     (is_reported && is_related && is_of_known_age && !writers.is_empty() && record.size <= limit).then(|| {
-        let resources = Unencoded(index.orphans_of(record).map(Orphans::to_check).unwrap_or_default());
+        let resources = Unencoded(index.orphans_of(record).map_or_default(Orphans::to_check));
         HoldChange::Supersede { hold: Hold { resources, ..unsaved_state_hold(task, record, limit) }, writers }
     })
 }

@@ -225,7 +225,7 @@ fn explain_match<'a>(
     for task in tasks {
         let found = task.found.get(&identity);
         let located = task.located.get(&identity);
-        let runs = task.runs.map(|runs| runs.of_instance(is_cause)).unwrap_or_default();
+        let runs = task.runs.map_or_default(|runs| runs.of_instance(is_cause));
         let has_known_it = located.is_some() || task.departed.contains_key(&identity) || !runs.runs.is_empty();
         if !has_known_it && found.is_none() && !task.known.watches(identity.2) {
             continue;

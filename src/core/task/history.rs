@@ -240,7 +240,7 @@ impl History {
     /// Returns the listeners that were last killed, unless a later run succeeded without leaving any behind.
     pub(super) fn killed_listeners(&self) -> Vec<String> {
         let is_decisive = |it: &&RunEvent| !it.killed_listeners.is_empty() || is_applied(it) && !it.is_skipped;
-        self.saved.events.iter().find(is_decisive).map(|event| event.killed_listeners.clone()).unwrap_or_default()
+        self.saved.events.iter().find(is_decisive).map_or_default(|event| event.killed_listeners.clone())
     }
 
     /// Returns the latest event.

@@ -301,7 +301,7 @@ impl Sources {
             return waits
                 .then(|| ObstacleKind::NoInputs.self_clearing("waiting for current data to replace the lost state"));
         };
-        let reason = self.faults.get(query).map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = self.faults.get(query).map_or_default(|reason| format!(": {reason}"));
         Some(
             ObstacleKind::NoInputs
                 .self_clearing(format!("waiting for the first response from {} for {query}{reason}", query.source())),

@@ -214,7 +214,7 @@ pub fn decide(
 /// Returns what an operator should know about the final decision for these contents.
 pub fn findings(inputs: &SearchInputs<'_>, contents: &BTreeMap<SearchLocation, LocationContents>) -> Vec<Finding> {
     let mut search = Search::new(inputs, contents);
-    search.run().map(|_| search.findings).unwrap_or_default()
+    search.run().map_or_default(|_| search.findings)
 }
 
 /// `Err` stops a pass early, because a location has not been read yet or is unreadable.

@@ -365,7 +365,7 @@ impl World {
 
     /// Checks the state that a run is about to plan with. A diverged copy counts if it succeeds an `earlier` version.
     fn check(&mut self, found: Option<&Stored>, earlier: &[StateVersion]) -> Result<(), Stop> {
-        let resources = found.map(|it| it.resources.clone()).unwrap_or_default();
+        let resources = found.map_or_default(|it| it.resources.clone());
         let is_newer = found.is_some_and(|found| earlier.iter().any(|it| found.version.is_same_or_newer(it)));
         match &self.expected {
             Expected::Exactly(expected) if *expected != resources && !(self.has_diverged && is_newer) => {

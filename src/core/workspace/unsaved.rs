@@ -80,7 +80,7 @@ pub fn decide(record: &Workspace, origin: &UnsavedOrigin, unsaved: &[u8], stored
     }
     let is_recorded_apply = recorded == version.as_ref() && record.details().is_some_and(|it| !it.is_by_operator);
     PushDecision::Finish(if version.is_some() && version != origin.base && (is_recorded_apply || is_open_apply) {
-        PushResult::Superseded(Orphans::find(unsaved, stored).as_ref().map(Orphans::to_check).unwrap_or_default())
+        PushResult::Superseded(Orphans::find(unsaved, stored).as_ref().map_or_default(Orphans::to_check))
     } else {
         PushResult::Conflict
     })

@@ -72,7 +72,7 @@ pub struct LockAdvice {
 impl LockAdvice {
     /// Creates the advice for a lock that this command releases, or that expires by itself.
     pub fn new(task: &str, text: String, release_command: Option<&str>) -> Self {
-        let prefix = release_command.map(|command| format!("{command} && ")).unwrap_or_default();
+        let prefix = release_command.map_or_default(|command| format!("{command} && "));
         Self {
             text,
             command: format!("{prefix}quorate task retry {task}"),

@@ -29,7 +29,7 @@ impl Server {
                 Some(LimitCgroups::create(bounds, self.tracker.limited_run_count).map_err(SpawnRejection::System)?)
             }
         };
-        let dirs = limit_cgroups.as_ref().map(|limit_cgroups| limit_cgroups.dirs.clone()).unwrap_or_default();
+        let dirs = limit_cgroups.as_ref().map_or_default(|limit_cgroups| limit_cgroups.dirs.clone());
         let v2_dir = limit_cgroups.as_ref().and_then(|limit_cgroups| limit_cgroups.v2_dir.clone());
         // Check the lease at the last moment before spawning, because moving into a cgroup may take a while (R15).
         let (agent, agent_process, authority) = (&self.agent, &self.agent_process, &self.lease);

@@ -68,5 +68,5 @@ pub(super) fn cleanly_exited_runs(runs: &BTreeMap<RunKey, Run>, relay_pid: Optio
 
 /// Returns the processes in a run's cgroup, if it has one to itself.
 fn cgroup_pids(run: &Run) -> Vec<i32> {
-    run.cgroups.tracking.as_ref().filter(|cgroup| !cgroup.contains_guardian()).map(Cgroup::pids).unwrap_or_default()
+    run.cgroups.tracking.as_ref().filter(|cgroup| !cgroup.contains_guardian()).map_or_default(Cgroup::pids)
 }

@@ -38,7 +38,7 @@ fn span(record: SpanRecord) -> Span {
     Span {
         trace_id: id.trace.0.to_vec(),
         id: id.span.0.to_vec(),
-        parent_id: parent.map(|parent| parent.0.to_vec()).unwrap_or_default(),
+        parent_id: parent.map_or_default(|parent| parent.0.to_vec()),
         flags: FLAGS,
         name,
         kind: SPAN_KIND_INTERNAL,

@@ -111,7 +111,7 @@ impl CompressedLog {
 
     /// Appends an attempt's output to a stored log, which may already contain the start of that attempt.
     pub(super) fn append_attempt(&mut self, attempt: &Self) {
-        let prefix = attempt.read(0, BLOCK_MIN).map(|chunk| chunk.text).unwrap_or_default();
+        let prefix = attempt.read(0, BLOCK_MIN).map_or_default(|chunk| chunk.text);
         // The first line contains the attempt's timestamp.
         let Some(first_line) = prefix.split_inclusive('\n').next() else { return };
         self.truncate_before(first_line);

@@ -126,7 +126,7 @@ impl ManualRunner<'_> {
     fn describe(&self, steps: &quorate_terraform::Run, plan: &TerraformPlan) -> ManualResult {
         ManualResult::Plan(DestroyPlan {
             id: plan.digest(self.strictness()).into(),
-            text: steps.plan().map(|plan| plan.text.clone()).unwrap_or_default(),
+            text: steps.plan().map_or_default(|plan| plan.text.clone()),
             resources: plan.managed_resources().map(|resource| resource.address.clone()).collect(),
         })
     }

@@ -40,7 +40,7 @@ impl ProgressTable {
 
     /// Returns the progress of all tasks with an active step.
     pub fn all(&self) -> BTreeMap<TaskName, RunProgress> {
-        self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
+        self.tasks.lock().map_or_default(|tasks| tasks.clone())
     }
 
     /// Records the progress reported by an executor.

@@ -66,7 +66,7 @@ impl Usage {
 
     /// Returns the installed releases that can be removed, or none if a lock file is unreadable.
     fn unneeded(&self) -> Releases {
-        let mut unneeded = self.dirs.first().map(|dir| releases::installed(dir, &self.cli)).unwrap_or_default();
+        let mut unneeded = self.dirs.first().map_or_default(|dir| releases::installed(dir, &self.cli));
         for dir in self.dirs.iter().filter(|_| !self.is_abandoned) {
             let Ok(locked) = releases::locked(dir) else { return Releases::new() };
             unneeded.retain(|release| !locked.contains(release) && !self.retained.contains(release));
@@ -174,7 +174,7 @@ impl Pass {
     /// Removes what both passes found. A directory with a run is left for a later pass.
     async fn remove(&self, previous: &Self, runner: &Runner) {
         for (data_dir, (usage, unneeded)) in &self.data_dirs {
-            let candidates = previous.data_dirs.get(data_dir).map(|(_, before)| before & unneeded).unwrap_or_default();
+            let candidates = previous.data_dirs.get(data_dir).map_or_default(|(_, before)| before & unneeded);
             if candidates.is_empty() {
                 continue;
             }

@@ -188,7 +188,7 @@ impl PlanReview<'_> {
         plan_source: Option<PlanSource<'_>>,
         approval_reason: Option<String>,
     ) -> Result<ReviewDecision, AttemptError> {
-        let (task, mut text) = (&self.run.start.task, plan.map(|plan| plan.text.clone()).unwrap_or_default());
+        let (task, mut text) = (&self.run.start.task, plan.map_or_default(|plan| plan.text.clone()));
         let parsed_plan = read_plan(&json)?;
         self.run_policy(json).await?;
         let counts = parsed_plan.summary();

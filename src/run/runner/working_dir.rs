@@ -246,7 +246,7 @@ impl WorkingDir<'_> {
         mut step: quorate_terraform::Step,
         env: &[(String, String)],
     ) -> Result<Option<ProcessResult>, AttemptError> {
-        let arguments = self.stored_providers().await.map(|providers| providers.arguments()).unwrap_or_default();
+        let arguments = self.stored_providers().await.map_or_default(|providers| providers.arguments());
         if !arguments.is_empty() {
             step.argv.extend(arguments);
             let result = self.run_process(step, env, &mut Vec::new()).await?;

@@ -142,7 +142,7 @@ impl Queries {
         match self.states.get(query) {
             Some(QueryState { emptied: Some(emptied), .. }) => emptied.baseline.clone(),
             Some(QueryState { published: Some(data), .. }) => Baseline::LastResponse(Arc::clone(data)),
-            _ => self.baselines.get(query).cloned().map(Baseline::LastRun).unwrap_or_default(),
+            _ => self.baselines.get(query).cloned().map_or_default(Baseline::LastRun),
         }
     }
 }

@@ -197,7 +197,7 @@ impl PollState {
     /// Handles a list from the watch of the last poll.
     pub(super) fn handle_change(&mut self, list: InstanceList, now: Duration) -> ChangedResults {
         self.watch_failure = None;
-        let started_at = self.last_poll.as_ref().map(|last_poll| last_poll.started_at).unwrap_or_default();
+        let started_at = self.last_poll.as_ref().map_or_default(|last_poll| last_poll.started_at);
         self.publish(list, started_at, now)
     }
 

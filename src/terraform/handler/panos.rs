@@ -173,7 +173,7 @@ impl Commit {
         match xml.attribute("status").as_deref() {
             Some("success") if is_success_code => Ok(xml),
             Some(_) => {
-                let code = code.map(|code| format!(" (code {code})")).unwrap_or_default();
+                let code = code.map_or_default(|code| format!(" (code {code})"));
                 Err(format!("the device rejected the request{code}: {}", xml.lines("msg")))
             }
             None => Err(format!("the device returned {status} without an XML API response")),

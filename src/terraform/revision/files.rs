@@ -232,7 +232,7 @@ impl Files {
         unpacked_copy: Option<&Self>,
         modes: ModeComparison,
     ) -> bool {
-        let generated_paths = unpacked_copy.map(|copy| copy.changed_since(archive)).unwrap_or_default();
+        let generated_paths = unpacked_copy.map_or_default(|copy| copy.changed_since(archive));
         let files = self.items.iter().filter(|file| file.entry.kind != Kind::Directory);
         let mut local_files: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect_map();
         local_files.retain(|path, _| !generated_paths.contains(path));

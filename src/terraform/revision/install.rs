@@ -226,7 +226,7 @@ impl Installation<'_> {
         if modules.directory_id(key).is_some() {
             package.needs.iter().try_for_each(|path| modules.link_private(key, root, path))?;
             // A script may read the other files. They are skipped if the unpacked module is read-only.
-            let local_paths = self.sources.read(root).map(|(_, files)| files.paths_to_link()).unwrap_or_default();
+            let local_paths = self.sources.read(root).map_or_default(|(_, files)| files.paths_to_link());
             local_paths
                 .iter()
                 .filter(|path| !is_configuration(path))

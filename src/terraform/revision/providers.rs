@@ -110,7 +110,7 @@ impl ProviderStore {
         // A directory with an extension is a copy in progress.
         let stores = children(&base.join(STORES_DIR)).filter(|store| store.extension().is_none());
         let is_unneeded = |mirror: &PathBuf| {
-            let held = Directory::open_existing(mirror).map(|mirror| releases::list(&mirror)).unwrap_or_default();
+            let held = Directory::open_existing(mirror).map_or_default(|mirror| releases::list(&mirror));
             !held.is_empty() && held.is_disjoint(needed)
         };
         stores.flat_map(|store| children(&store)).filter(is_unneeded).collect()

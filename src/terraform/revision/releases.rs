@@ -38,7 +38,7 @@ pub fn locked(dir: &Path) -> io::Result<Releases> {
 
 /// Returns the releases that are installed for a task directory.
 pub fn installed(dir: &Path, cli: &TerraformCli) -> Releases {
-    open(dir, cli).map(|providers| list(&providers)).unwrap_or_default()
+    open(dir, cli).map_or_default(|providers| list(&providers))
 }
 
 /// Removes one of the [`installed`] releases.
@@ -65,7 +65,7 @@ pub(super) fn list(mirror: &Directory) -> Releases {
         let names = dir.names().into_iter().flatten().filter_map(|name| name.ok()?.into_string().ok());
         let names = names.filter(|name| !name.starts_with('.'));
         let below = |name: String| {
-            let paths = dir.subdir(&name).map(|subdir| paths(&subdir, depth - 1)).unwrap_or_default();
+            let paths = dir.subdir(&name).map_or_default(|subdir| paths(&subdir, depth - 1));
             paths.into_iter().map(move |path| format!("{name}/{path}"))
         };
         if depth == 1 { names.collect() } else { names.flat_map(below).collect() }

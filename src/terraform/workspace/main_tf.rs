@@ -59,7 +59,7 @@ fn terraform(checked_task: &CheckedTask<'_>, settings: &Settings, backend: &Back
 /// Renders a provider's arguments as references to its variable, which keeps secrets out of this file.
 fn provider(name: &str, instance: Option<&Provider>) -> Body {
     let mut body = Body::default();
-    for (argument, value) in instance.map(|provider| sorted_by_name(&provider.args)).unwrap_or_default() {
+    for (argument, value) in instance.map_or_default(|provider| sorted_by_name(&provider.args)) {
         if argument == AGENT_ONLY_ARGUMENT {
             continue;
         }

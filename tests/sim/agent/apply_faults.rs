@@ -51,7 +51,7 @@ impl World {
         self.change_source();
         let is_applied = self.becomes(LIMIT, |world| world.has_applied(MODULE) && world.children.is_empty())?;
         self.run_until(self.now + SECOND)?;
-        let holds = self.leader().map(|leader| self.published_holds(leader)).unwrap_or_default();
+        let holds = self.leader().map_or_default(|leader| self.published_holds(leader));
         self.expect("disk fault", fault > 1 || holds.is_empty(), || format!("{holds:?}"))?;
         self.expect("no operator", is_applied && holds.iter().all(|hold| !hold.blocks), || format!("{holds:?}"))?;
         self.stats.add("lost applies", holds.len() as u64);

@@ -70,7 +70,7 @@ impl World {
         let is_applied = self.becomes(LIMIT, |world| world.has_applied(MODULE))?;
         self.run_until(self.now + 5 * SECOND)?;
 
-        let holds = self.leader().map(|leader| self.published_holds(leader)).unwrap_or_default();
+        let holds = self.leader().map_or_default(|leader| self.published_holds(leader));
         let (Pushes { created, removed, .. }, stored) = (&self.pushes, self.pushes.state().resources);
         self.expect("overwrite", removed.is_none_or(|it| !stored.contains(&it)), || format!("{removed:?} is back"))?;
         let is_free = is_applied && holds.iter().all(|hold| !hold.blocks);

@@ -232,7 +232,7 @@ fn scenario(name: &str) -> &'static Scenario {
 fn agent_regression_seeds_pass() {
     for bug in BUGS {
         for (name, seed) in bug.seeds {
-            let outcome = run(scenario(name), bug.disabled_rule.map(Rules::without).unwrap_or_default(), *seed, false);
+            let outcome = run(scenario(name), bug.disabled_rule.map_or_default(Rules::without), *seed, false);
             assert_eq!(outcome.result, Ok(()), "{name} {seed}");
         }
     }

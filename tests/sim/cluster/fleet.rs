@@ -173,7 +173,7 @@ impl Fleet {
     /// The IDs of the latest voter set on any disk, separated by spaces.
     pub(super) fn voters(&self) -> String {
         let stored = self.world.hosts.iter().filter_map(|host| registers::voters(&host.disk.durable));
-        let voters = stored.max_by_key(|(version, _)| *version).map(|(_, voters)| voters.0).unwrap_or_default();
+        let voters = stored.max_by_key(|(version, _)| *version).map_or_default(|(_, voters)| voters.0);
         voters.iter().map(|voter| voter.id.as_str()).collect::<Vec<_>>().join(" ")
     }
 }

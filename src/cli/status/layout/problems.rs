@@ -105,7 +105,7 @@ fn absent_members(problems: &[ProblemBody], cluster: &Cluster, now: DateTime<Fix
     let text = format!(
         "no response from {}{}. Start {pronoun}, or check the network{removal}",
         format_names(&names.collect::<Vec<_>>()),
-        age.map(|age| format!(" for {age}")).unwrap_or_default(),
+        age.map_or_default(|age| format!(" for {age}")),
     );
     Some(ProblemBody { text, since: None, ..first.clone() })
 }

@@ -274,7 +274,7 @@ impl DirectoryDeployment<'_> {
         };
         let defined_names: Vec<&str> = self.tasks.iter().map(|task| task.spec.name.as_str()).collect();
         // If the request fails, fall back to the advice for other backends, which works with any state.
-        let states = LazyCell::new(|| self.client.fetch::<States>(GET_STATES).map(|it| it.states).unwrap_or_default());
+        let states = LazyCell::new(|| self.client.fetch::<States>(GET_STATES).map_or_default(|it| it.states));
         let stores_state = |task: &str| states.iter().any(|it| it.task == task && it.current.is_some());
         let missing_tasks = missing::find(&self.cluster_tasks, &self.identity, &defined_names, successor, stores_state);
         self.flags.print(&missing::describe(&missing_tasks))?;

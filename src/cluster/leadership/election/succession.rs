@@ -217,7 +217,7 @@ impl Succession {
 
     /// Excludes a member from the candidates until `expires_at`, or until it restarts.
     pub(crate) fn withdraw(&mut self, node: &Node, holder: &Process, expires_at: Option<Duration>) {
-        let generation = node.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
+        let generation = node.peers.get(&holder.id).map_or_default(|peer| peer.generation);
         self.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, expires_at });
     }
 

@@ -106,7 +106,7 @@ pub(super) fn successors(epoch: Epoch, reports: &BTreeMap<MemberId, EligibilityR
     let accepted = others.filter(|member| check_mode(view).is_ok() && check_successor(&member.id, state).is_ok());
     let blocked_tasks = |id| {
         let blocked = reports.get(id).map(|report| &report.blocked);
-        blocked.map(|blocked| &blocked.as_leader | &blocked.as_executor).unwrap_or_default()
+        blocked.map_or_default(|blocked| &blocked.as_leader | &blocked.as_executor)
     };
     let outages = reports.values().filter_map(|report| report.outages.as_ref());
     Successors {

@@ -73,7 +73,7 @@ pub(super) fn pause(
     let until = duration.map(|duration| expiry_after(duration).ok_or_else(too_long)).transpose()?;
     let previous = state.term.pause.current.clone();
     let mut pause = Pause::new(caller.to_stored(), reason, previous.as_ref().map_or(now, |it| it.since()), until);
-    pause.forced = previous.map(|it| it.forced.clone()).unwrap_or_default();
+    pause.forced = previous.map_or_default(|it| it.forced.clone());
     begin(pause, state);
     Ok(())
 }

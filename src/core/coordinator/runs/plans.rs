@@ -274,7 +274,7 @@ fn stored_plan_basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a PlanBa
 }
 
 fn current_review(task: &TaskName, state: &State) -> ReviewSettings {
-    state.tasks.view().spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
+    state.tasks.view().spec(task).map_or_default(|spec| spec.run.review.clone())
 }
 
 /// Persists the revision, inputs and review settings that a task's plan was generated for.

@@ -147,7 +147,7 @@ impl AttemptCompletion<'_> {
         let has_corrected = self.task_state.run.as_ref().is_some_and(|run| run.corrects_drift);
         self.task_state.history.sync_mut().needs_address_check = shared_address::may_be_deleted(self.task_state);
         let failure = self.task_state.run.as_ref().and_then(|run| run.attempt.service_failure.as_ref());
-        let exception = failure.map(|failure| format!(", but {failure}")).unwrap_or_default();
+        let exception = failure.map_or_default(|failure| format!(", but {failure}"));
         self.finish_succeeded(RunResult::Success, format!("run succeeded{exception}"));
         let TaskState { history, definition, .. } = &mut *self.task_state;
         if has_corrected && history.latest().is_some_and(|event| !restarts_drift_interval(&definition.spec, event)) {
@@ -201,7 +201,7 @@ impl AttemptCompletion<'_> {
 
     /// Finishes a deleted task's run, without recording an event for the new task of the same name.
     fn finish_for_deleted_task(&mut self, outcome: &Outcome) {
-        let tickets = self.task_state.run.take().map(|run| run.request.tickets).unwrap_or_default();
+        let tickets = self.task_state.run.take().map_or_default(|run| run.request.tickets);
         self.task_state.requests.complete(tickets, outcome.result().1.as_deref());
         self.log(Level::Info, "a run of a deleted task with the same name finished".to_owned());
     }

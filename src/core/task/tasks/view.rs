@@ -336,7 +336,7 @@ impl<'a> TasksView<'a> {
 
     /// The members that execute runs or are drained, sorted by ID. Empty without delegation.
     pub(crate) fn executors(self) -> Vec<ExecutorView> {
-        self.scheduler.assigner().map(ExecutorView::all).unwrap_or_default()
+        self.scheduler.assigner().map_or_default(ExecutorView::all)
     }
 
     /// Whether this agent may execute the task's runs.

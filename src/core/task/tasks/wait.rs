@@ -42,8 +42,7 @@ impl WaitHandler<'_> {
         let status = wait::select(request, &specs).and_then(|selected| {
             let ids = selected.iter().filter_map(|spec| self.task_states.id_by_name(&spec.name));
             let task_states: Vec<_> = ids.map(|id| &self.task_states[id]).collect();
-            let candidates =
-                request.goal.instance().map(|_| self.candidates_with_history(&task_states)).unwrap_or_default();
+            let candidates = request.goal.instance().map_or_default(|_| self.candidates_with_history(&task_states));
             let name = request.goal.instance().map(|name| waits.resolve(name, &candidates));
             let mut facts: Vec<_> =
                 task_states.iter().map(|task_state| self.facts(task_state, name.as_ref())).collect();

@@ -22,7 +22,7 @@ impl RecentRuns {
 
     /// Records a run of a new task. A failed first apply may leave resources, which an operator destroys by hand.
     pub(super) fn record_new(&mut self, spec: &Arc<TaskSpec>, applies: bool, now: Duration) {
-        let earlier = self.0.get(&spec.working_dir).map(|(_, until)| *until).unwrap_or_default();
+        let earlier = self.0.get(&spec.working_dir).map_or_default(|(_, until)| *until);
         let until = if applies { Duration::MAX } else { earlier.max(now + CONFIRMATION_TIME) };
         self.0.insert(spec.working_dir.clone(), (Arc::clone(spec), until));
     }

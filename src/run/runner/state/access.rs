@@ -95,7 +95,7 @@ impl StateAccess {
     /// Returns Terraform's current settings for connecting to the agent's Consul.
     pub(in crate::runner) fn current_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
-        let current = self.secrets.consul().map(consul::Client::credentials).unwrap_or_default();
+        let current = self.secrets.consul().map_or_default(consul::Client::credentials);
         // `access` may have credentials from the address.
         let token = if current.token.is_empty() { access.token } else { current.token };
         let is_token_stale = self.secrets.consul().is_some_and(consul::Client::is_token_stale);

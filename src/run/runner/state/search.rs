@@ -445,7 +445,7 @@ impl<'a> StateSearch<'a> {
     /// Describes a mismatch between the recorded state location and the run's.
     fn location_mismatch_message(&self, detail: &str) -> String {
         let StateMigration { run, workspace, .. } = self.migrator;
-        let recorded_location = workspace.record.current().location().map(ToString::to_string).unwrap_or_default();
+        let recorded_location = workspace.record.current().location().map_or_default(ToString::to_string);
         format!(
             "the state of the task is in {recorded_location}, but {} uses {}, {detail}",
             run.me,

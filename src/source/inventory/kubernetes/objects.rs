@@ -155,7 +155,7 @@ impl Objects {
                     for port in &ports {
                         let local_endpoints =
                             endpoints_by_node.get(&(service.as_str(), name, &port.name)).filter(|_| is_local);
-                        let endpoints = local_endpoints.map(Vec::as_slice).unwrap_or_default();
+                        let endpoints = local_endpoints.map_or_default(Vec::as_slice);
                         let can_forward = !is_local || endpoints.iter().any(|it| it.is_ready());
                         let backend = Backend {
                             service,

@@ -21,7 +21,7 @@ pub(super) enum ParseError {
 }
 
 fn position(error: &Error) -> String {
-    error.location().map(|it| format!(" at line {} column {}", it.line(), it.column())).unwrap_or_default()
+    error.location().map_or_default(|it| format!(" at line {} column {}", it.line(), it.column()))
 }
 
 pub(super) fn parse<T: DeserializeOwned + Default>(text: &str) -> Result<T, ParseError> {

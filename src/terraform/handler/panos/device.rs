@@ -93,7 +93,7 @@ fn api_url(protocol: Option<String>, hostname: Option<String>, port: Option<Stri
         return Err(format!("`protocol` is {protocol:?}: use \"https\" or \"http\""));
     }
     let port = port.map(|port| port.parse::<u16>().map_err(|_| format!("`port` is {port:?}: use a port number")));
-    let port = port.transpose()?.map(|port| format!(":{port}")).unwrap_or_default();
+    let port = port.transpose()?.map_or_default(|port| format!(":{port}"));
     let hostname = hostname.ok_or(
         "the provider has no hostname: set `hostname` in its block or its `json_config_file`, or set PANOS_HOSTNAME",
     )?;
