@@ -157,11 +157,11 @@ mod tests {
         for File { name, text, .. } in FILES {
             let quoted = text.split('"').skip(1).step_by(2).chain(text.split('"').step_by(2));
             let named = quoted.filter(|word| {
-                let file = word.strip_prefix("./").unwrap_or(word);
+                let file = word.trim_prefix("./");
                 [".js", ".css", ".svg"].iter().any(|end| file.ends_with(end)) && !file.contains([' ', '\n', '*'])
             });
             for word in named {
-                let file = word.strip_prefix("./").unwrap_or(word);
+                let file = word.trim_prefix("./");
                 assert!(FILES.iter().any(|file_here| file_here.name == file), "{name} references {word}");
             }
         }

@@ -85,7 +85,7 @@ fn read_input_line(input: &mut impl std::io::BufRead) -> Result<String, InputErr
     std::io::Read::take(input, 256).read_until(b'\n', &mut line)?;
     let text = String::from_utf8_lossy(&line);
     match text.strip_suffix('\n') {
-        Some(line) => Ok(line.strip_suffix('\r').unwrap_or(line).to_owned()),
+        Some(line) => Ok(line.trim_suffix('\r').to_owned()),
         None if line.len() == 256 => Ok(String::new()),
         None => Err(InputError::Eof),
     }

@@ -163,7 +163,7 @@ fn notification_secrets_are_read_from_the_environment_and_hidden_from_runs() {
 
 #[test]
 fn the_documented_cluster_is_the_default_cluster() {
-    let on: Vec<&str> = DEFAULT.lines().map(|line| line.strip_prefix("#:").unwrap_or(line)).collect();
+    let on: Vec<&str> = DEFAULT.lines().map(|line| line.trim_prefix("#:")).collect();
     let mut expected = good(&gossip(""));
     expected.runs.spare_slots = 0;
     let mut documented = good(&on.join("\n"));

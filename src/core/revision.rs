@@ -60,7 +60,7 @@ impl ModuleDefinition {
 
     /// Returns a local module's source without the scheme.
     pub fn local_path(&self) -> Option<&str> {
-        Some(self.module.strip_prefix("file://").unwrap_or(&self.module)).filter(|path| path.starts_with('/'))
+        Some(self.module.trim_prefix("file://")).filter(|path| path.starts_with('/'))
     }
 
     /// Returns a local module's package directory: the source up to any `//` subdirectory separator.

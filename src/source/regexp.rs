@@ -178,7 +178,7 @@ impl<'a> Translator<'a> {
                 let (name, remaining) =
                     name.strip_prefix('{').map_or(name.split_at_checked(1), |it| it.split_once('}'))?;
                 is_negated ^= name.starts_with('^');
-                (format!(r"\p{{{}}}", name.strip_prefix('^').unwrap_or(name)), remaining)
+                (format!(r"\p{{{}}}", name.trim_prefix('^')), remaining)
             }
             _ => return None,
         };

@@ -157,7 +157,7 @@ fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryEr
     let data_dir = Directory::open(&directory.path().join(DATA_DIR))?;
     // Never overwrite the file, because it describes the directory as it was before the run.
     if read(&data_dir, MIGRATION_FILE)?.is_none() {
-        let record = read(&data_dir, BACKEND_FILE)?.map(|record| String::from_utf8_lossy(&record).into_owned());
+        let record = read(&data_dir, BACKEND_FILE)?.map(String::from_utf8_lossy_owned);
         let migration = serde_json::json!({"run": run, "note": record}).to_string();
         data_dir.replace_durably(MIGRATION_FILE, migration.as_bytes())?;
     }

@@ -28,7 +28,7 @@ pub(super) fn local_configuration(work: &TerraformWork) -> Vec<ModuleFiles> {
 }
 
 fn local_directory(work: &TerraformWork) -> Option<&Path> {
-    Some(Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module))).filter(|path| path.is_absolute())
+    Some(Path::new(work.module.trim_prefix("file://"))).filter(|path| path.is_absolute())
 }
 
 fn errors_from(module: &Path) -> Vec<String> {

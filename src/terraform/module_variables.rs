@@ -34,7 +34,7 @@ pub fn declared_types(module: &str) -> BTreeMap<String, String> {
 }
 
 fn local_path(module: &str) -> Option<&str> {
-    Some(module.strip_prefix("file://").unwrap_or(module)).filter(|path| path.starts_with('/'))
+    Some(module.trim_prefix("file://")).filter(|path| path.starts_with('/'))
 }
 
 /// Returns the mismatches that would fail every run of the task, as messages that start with the module. Empty if the

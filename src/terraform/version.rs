@@ -37,7 +37,7 @@ impl FromStr for Version {
     type Err = semver::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.strip_prefix('v').unwrap_or(text).parse().map(Self)
+        text.trim_prefix('v').parse().map(Self)
     }
 }
 

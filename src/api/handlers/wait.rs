@@ -109,7 +109,7 @@ fn parse_poll(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<WaitPol
             }
             "resume" => {
                 poll.was_seen = value.ends_with(SEEN_SUFFIX);
-                value.strip_suffix(SEEN_SUFFIX).unwrap_or(&value).clone_into(&mut poll.id);
+                value.trim_suffix(SEEN_SUFFIX).clone_into(&mut poll.id);
             }
             "timeout" => {}
             _ => {

@@ -272,7 +272,7 @@ impl Route {
         let (_, suffix) = rest.split_once('}')?;
         // A trailing slash is rejected later, but the audit trail should record the attempted action.
         let is_allowed = |parameter: &&str| self.allows_slashes || !parameter.trim_end_matches('/').contains('/');
-        path.strip_prefix(prefix)?.strip_suffix(suffix).filter(is_allowed)
+        path.strip_circumfix(prefix, suffix).filter(is_allowed)
     }
 }
 

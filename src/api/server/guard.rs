@@ -62,7 +62,7 @@ impl Guard {
     }
 
     fn is_allowed_host(&self, host: &str) -> bool {
-        let host = host.strip_suffix('.').unwrap_or(host);
+        let host = host.trim_suffix('.');
         host.eq_ignore_ascii_case("localhost")
             || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
             || self.allowed_hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))

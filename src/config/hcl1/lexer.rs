@@ -156,7 +156,7 @@ impl<'a> Lexer<'a> {
         let start = self.offset;
         let rest = self.rest();
         let mut previous = ' ';
-        let is_hex = rest.strip_prefix('-').unwrap_or(rest).get(..2).is_some_and(|it| it.eq_ignore_ascii_case("0x"));
+        let is_hex = rest.trim_prefix('-').get(..2).is_some_and(|it| it.eq_ignore_ascii_case("0x"));
         let length = rest
             .char_indices()
             .find(|&(i, c)| {
@@ -251,7 +251,7 @@ impl<'a> Lexer<'a> {
                 let lines = lines.iter().flat_map(|line| [&line[dedent..], "\n"]);
                 return Ok(lines.chain((!indented).then_some(indent)).collect());
             }
-            lines.push(line.strip_suffix('\r').unwrap_or(line));
+            lines.push(line.trim_suffix('\r'));
             line_start += line.len() + 1;
         }
         Err(self.error_at(

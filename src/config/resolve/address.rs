@@ -30,7 +30,7 @@ pub(crate) fn seed(text: &str, port: u16) -> Result<String, String> {
     let label = |label: &str| {
         (1..=63).contains(&label.len()) && label.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
     };
-    let name = host.strip_suffix('.').unwrap_or(host);
+    let name = host.trim_suffix('.');
     // Only digits and dots means a malformed IP address, not a name.
     let is_numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
     if name.len() <= 253 && name.split('.').all(label) && !is_numeric {

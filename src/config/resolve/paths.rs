@@ -158,7 +158,7 @@ fn check_source_overlaps(
             Diagnostic::agent_warning(format!("`module` is not expanded as in a shell: {:?}", configured.value));
         problems.add(warning.at(&configured.span, "passed to Terraform literally").help("use the full path"));
     }
-    let local = Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module));
+    let local = Path::new(work.module.trim_prefix("file://"));
     if !local.is_absolute() {
         return;
     }

@@ -197,7 +197,7 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Diagnosti
     });
     let mut names = Vec::new();
     for name in raw.names.iter().flat_map(|names| &names.value) {
-        let prefix = name.value.strip_suffix('*').unwrap_or(&name.value);
+        let prefix = name.value.trim_suffix('*');
         let is_bare_wildcard = prefix.is_empty();
         if is_bare_wildcard || prefix.contains(['=', '*', '\0']) || prefix.contains(char::is_whitespace) {
             let message = format!("{:?} is not a valid environment variable name", name.value);

@@ -110,7 +110,7 @@ fn cron_diagnostic(cron: &Spanned<String>, error: &CronError) -> Diagnostic {
 /// Returns the span of a substring, if the source has the string quoted and without escapes.
 fn substring_span(text: &Spanned<String>, part: Range<usize>) -> Option<Span> {
     let Span { file, range } = &text.span;
-    let is_verbatim = file.text.get(range.clone())?.strip_prefix('"')?.strip_suffix('"')? == text.value;
+    let is_verbatim = file.text.get(range.clone())?.strip_circumfix('"', '"')? == text.value;
     let start = range.start + 1;
     (is_verbatim && part.end <= text.value.len()).then(|| Span::new(file, start + part.start..start + part.end))
 }

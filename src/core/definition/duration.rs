@@ -38,7 +38,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
+        None => (false, text.trim_prefix('+')),
     };
     if rest == "0" {
         return Ok(Duration::ZERO);

@@ -88,7 +88,7 @@ fn has_memory(pid: i32) -> bool {
 
 /// Returns the inodes of a process's sockets.
 fn read_sockets(pid: i32) -> io::Result<Vec<u64>> {
-    let inode = |target: &str| target.strip_prefix("socket:[")?.strip_suffix(']')?.parse::<u64>().ok();
+    let inode = |target: &str| target.strip_circumfix("socket:[", ']')?.parse::<u64>().ok();
     let mut inodes = Vec::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.take(DESCRIPTORS_MAX) {
         match fs::read_link(entry?.path()) {

@@ -251,7 +251,7 @@ fn after_percent_decoding(secret: &str) -> impl Iterator<Item = String> {
 }
 
 fn unquoted(text: &str) -> &str {
-    text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
+    text.strip_circumfix('"', '"').unwrap_or(text)
 }
 
 #[cfg(test)]

@@ -286,7 +286,7 @@ fn parse_kv_pairs(body: &[u8]) -> Result<BTreeMap<String, String>, String> {
     for Pair { key, value } in entries {
         let bytes = base64::engine::general_purpose::STANDARD.decode(value.unwrap_or_default());
         let bytes = bytes.map_err(|error| format!("value of key {key:?}: {error}"))?;
-        values.insert(key, String::from_utf8_lossy(&bytes).into_owned());
+        values.insert(key, String::from_utf8_lossy_owned(bytes));
     }
     Ok(values)
 }

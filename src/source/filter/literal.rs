@@ -49,7 +49,7 @@ pub(super) fn integer(text: &str) -> Option<i64> {
 
 /// Decodes a quoted string, and returns an unquoted name unchanged.
 fn unquote(span: Span<'_>) -> Result<String, FilterError> {
-    let strip_quotes = |quote: char| span.text().strip_prefix(quote)?.strip_suffix(quote);
+    let strip_quotes = |quote: char| span.text().strip_circumfix(quote, quote);
     if let Some(raw) = strip_quotes('`') {
         return Ok(raw.replace('\r', ""));
     }

@@ -165,7 +165,7 @@ impl Commit {
             }
             body.extend_from_slice(&chunk);
         }
-        let xml = XmlResponse(String::from_utf8_lossy(&body).into_owned());
+        let xml = XmlResponse(String::from_utf8_lossy_owned(body));
         let code = xml.attribute("code");
         let is_success_code = code.as_deref().is_none_or(|code| {
             SUCCESS_CODES.contains(&code) || (code == NOTHING_TO_COMMIT && form.contains(&("type", "commit")))

@@ -123,7 +123,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str, is_lenient: bool) -> Self {
-        let offset = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
+        let offset = text.len() - text.trim_prefix('\u{feff}').len();
         Self {
             text,
             offset,

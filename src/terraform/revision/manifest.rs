@@ -37,7 +37,7 @@ impl Module {
 
     /// Returns the module's source without the subdirectory.
     pub(super) fn package_source(&self) -> &str {
-        let source = self.source.strip_prefix("file://").unwrap_or(&self.source);
+        let source = self.source.trim_prefix("file://");
         source.split("//").next().unwrap_or_default()
     }
 }

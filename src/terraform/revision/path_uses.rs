@@ -200,7 +200,7 @@ impl<'a> Scanner<'a> {
             if access == Access::Other && self.attribute == "command" && is_destination(text_before, &name, tail) {
                 access = Access::Write;
             }
-            (path, text_after) = (join(&path, &name), tail.strip_prefix('"').unwrap_or(tail));
+            (path, text_after) = (join(&path, &name), tail.trim_prefix('"'));
         } else if let Some(text) = appended_by_call(text_before, text_after) {
             let (name, _) = leading_path(&text, self.attribute != "command" || access == Access::Read);
             (path, text_after) = (join(&path, &name), text_after.split_once(')').map_or(text_after, |(_, tail)| tail));

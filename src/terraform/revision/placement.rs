@@ -73,7 +73,7 @@ impl ModuleLayout {
     /// Checks that paths used as resource arguments match those where the revision was created. `data_dir` is the
     /// directory that runs use instead of `.terraform`.
     pub fn check_paths(&self, content: &RevisionContent, data_dir: &Path) -> Result<(), MovedModule> {
-        let data_dir = data_dir.strip_prefix(".").unwrap_or(data_dir);
+        let data_dir = data_dir.trim_prefix(".");
         let stored_manifest = content.manifest.as_deref().and_then(Manifest::parse).unwrap_or_default();
         for local_module in self.manifest.modules.iter().filter(|module| module.is_relative()) {
             let dir = local_module

@@ -178,9 +178,8 @@ fn is_under_any(path: &str, set: &BTreeSet<String>) -> bool {
 /// Returns the original file's path, if this is an editor's backup, swap or lock file.
 fn editor_backup_source(path: &str) -> Option<String> {
     let (dir, name) = split(path);
-    let vim_swap_source =
-        || [".swp", ".swo", ".swx"].iter().find_map(|suffix| name.strip_prefix('.')?.strip_suffix(suffix));
-    let emacs_source = || name.strip_prefix(".#").or_else(|| name.strip_prefix('#')?.strip_suffix('#'));
+    let vim_swap_source = || [".swp", ".swo", ".swx"].iter().find_map(|suffix| name.strip_circumfix('.', suffix));
+    let emacs_source = || name.strip_prefix(".#").or_else(|| name.strip_circumfix('#', '#'));
     name.strip_suffix('~').or_else(vim_swap_source).or_else(emacs_source).map(|name| path_uses::join(dir, name))
 }
 

@@ -433,7 +433,7 @@ fn literal(token: &str) -> Option<Value> {
         _ => {}
     }
     let unsigned = token.strip_prefix(['+', '-']).unwrap_or(token);
-    if !unsigned.strip_prefix('.').unwrap_or(unsigned).starts_with(|c: char| c.is_ascii_digit()) {
+    if !unsigned.trim_prefix('.').starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
     let digits = unsigned.replace('_', "").to_ascii_lowercase();

@@ -43,7 +43,7 @@ impl FromStr for Machine {
         if host.parse::<SocketAddr>().is_ok() {
             return Err("omit the port; to use ports other than 8558 and 8559, edit the generated files".to_owned());
         }
-        let unbracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let unbracketed = host.strip_circumfix('[', ']').unwrap_or(host);
         let host = match unbracketed.parse::<IpAddr>() {
             Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => ip.to_string(),
             Err(_) if DnsName::try_from(host).is_ok() => host.trim_end_matches('.').to_ascii_lowercase(),

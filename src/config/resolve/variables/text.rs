@@ -29,7 +29,7 @@ impl TextKind {
         if !literal::is_constant(text) {
             return Self::Plain;
         }
-        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let unsigned = text.trim_prefix('-');
         if unsigned.chars().all(|c| c.is_ascii_digit() || c == '.') {
             let (integer, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
             let is_padded = integer.len() > 1 && integer.starts_with('0') || fraction.ends_with('0');

@@ -57,7 +57,7 @@ impl InstanceArgError {
         let names = [&instance.id, &instance.name, &instance.node];
         let is_name_with_port =
             |(name, port): (&str, &str)| port.parse() == Ok(instance.port) && names.iter().any(|it| *it == name);
-        if instance.name.eq_ignore_ascii_case(text.strip_suffix(".service.consul").unwrap_or(text)) {
+        if instance.name.eq_ignore_ascii_case(text.trim_suffix(".service.consul")) {
             Some(Self::Service)
         } else if text.rsplit_once(':').is_some_and(is_name_with_port) {
             Some(Self::NameWithPort)

@@ -129,7 +129,7 @@ impl InstanceName {
 
     /// The name without the prefix that `kubectl get -o name` prints.
     pub(super) fn workload(&self) -> &str {
-        self.text.strip_prefix("pod/").unwrap_or(&self.text)
+        self.text.trim_prefix("pod/")
     }
 
     pub(super) fn as_workload(&self, pod_instances: BTreeSet<String>) -> Self {
