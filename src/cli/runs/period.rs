@@ -54,7 +54,7 @@ impl TimeArg {
             }
             Self::OfDay(time, _) => {
                 // A change to or from daylight saving time skips or repeats an hour.
-                let days = now.date_naive().iter_days().rev().take(3);
+                let days = std::iter::successors(Some(now.date_naive()), NaiveDate::pred_opt).take(3);
                 let times = days.map(|day| now.timezone().from_local_datetime(&day.and_time(time)));
                 times
                     .flat_map(|local| [local.clone().earliest(), local.latest()])
