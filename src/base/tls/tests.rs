@@ -166,7 +166,8 @@ fn params(name: &str, own: Own) -> CertificateParams {
 
 fn authority(dir: &Path, name: &str) -> Authority {
     let own = Own { names: &[], ..Own::default() };
-    let authority = CertifiedIssuer::self_signed(params("authority", own), KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let authority = CertifiedIssuer::self_signed(params("authority", own), key).unwrap();
     std::fs::write(dir.join(format!("{name}.pem")), authority.pem()).unwrap();
     authority
 }

@@ -78,7 +78,9 @@ fn parameters(name: &str, now: DateTime<Utc>, lifetime: TimeDelta) -> Certificat
 
 /// Generates a PEM-encoded P-256 private key.
 pub(super) fn new_key() -> Result<String, String> {
-    Ok(KeyPair::generate().map_err(|error| format!("failed to generate a key: {error}"))?.serialize_pem())
+    // rcgen's default is P-384, which makes every handshake slower.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+    Ok(key.map_err(|error| format!("failed to generate a key: {error}"))?.serialize_pem())
 }
 
 fn parse_key(pem: &str) -> Result<KeyPair, String> {
