@@ -141,7 +141,7 @@ fn a_pause_defers_a_retry_which_keeps_the_missing_instances_under_the_next_leade
     balancer.run(0, "resume");
     until("the retry has run", || balancer.device() != ["w1", "w2"]);
     assert_eq!(balancer.device(), ["w1", "w2", "w3"]);
-    assert!(balancer.run(0, "task show lb").contains("requested by"));
+    until("the run is recorded with its requester", || balancer.run(0, "task show lb").contains("requested by"));
     balancer.site.end();
 }
 
