@@ -240,7 +240,7 @@ struct ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        if let Some(reason) = self.connections.table.borrow_mut().remove(self.id) {
+        if let Some(reason) = self.connections.table.borrow_mut().remove_closed(self.id, clock::now().mono) {
             self.connections.metrics.http_connection_ended(reason.as_str());
         }
         self.connections.close_tokens.borrow_mut().remove(&self.id);

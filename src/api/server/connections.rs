@@ -134,7 +134,7 @@ impl Entry {
             return (now.saturating_sub(blocked_since) > limits::RESPONSE_TIMEOUT).then_some(CloseReason::SlowReader);
         }
         let (limit, reason) = match self.phase {
-            // The server itself returns 408 for a slow first request. It misses the other cases, which are closed here.
+            // The server itself returns 408 for a slow head. This closes a connection that is still open after that.
             Phase::New | Phase::Head => {
                 (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::HeaderTimeout)
             }
@@ -245,8 +245,18 @@ impl Table {
         }
     }
 
-    /// Removes a closed connection. Returns the reason if the kernel timed it out, because that is not counted yet.
-    pub(crate) fn remove(&mut self, id: Id) -> Option<CloseReason> {
+    /// Removes a closed connection. Returns the reason if the kernel or the server timed it out, because that is not
+    /// counted yet. The server's clock is coarse, so its timeout can expire early.
+    pub(crate) fn remove_closed(&mut self, id: Id, now: Duration) -> Option<CloseReason> {
+        let entry = self.remove(id)?;
+        if entry.timed_out {
+            return Some(CloseReason::SlowReader);
+        }
+        let waited = now.saturating_sub(entry.phase_started_at) + limits::CLOSE_MARGIN;
+        (entry.phase == Phase::Head && waited > limits::REQUEST_HEAD_TIMEOUT).then_some(CloseReason::HeaderTimeout)
+    }
+
+    fn remove(&mut self, id: Id) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
         if let Some(ids) = self.clients.get_mut(&entry.client) {
             ids.remove(&id);
@@ -254,7 +264,7 @@ impl Table {
                 self.clients.remove(&entry.client);
             }
         }
-        entry.timed_out.then_some(CloseReason::SlowReader)
+        Some(entry)
     }
 
     /// Removes and returns the connections that take too long, with the reasons.
@@ -377,9 +387,21 @@ mod tests {
         for id in [waits, rests, reads_again] {
             table.mark_timed_out(id);
         }
-        assert_eq!(table.remove(waits), Some(CloseReason::SlowReader));
-        assert_eq!((table.remove(rests), table.remove(reads_again)), (None, None));
-        assert_eq!(table.remove(waits), None, "once");
+        assert_eq!(table.remove_closed(waits, at(3)), Some(CloseReason::SlowReader));
+        assert_eq!((table.remove_closed(rests, at(3)), table.remove_closed(reads_again, at(3))), (None, None));
+        assert_eq!(table.remove_closed(waits, at(3)), None, "once");
+    }
+
+    #[test]
+    fn a_closed_connection_is_reported_as_slow_only_if_its_head_was_late() {
+        let mut table = Table::new(10, 10);
+        for (phase, closed_at, reason) in
+            [(Phase::Head, 5, Some(CloseReason::HeaderTimeout)), (Phase::Head, 1, None), (Phase::Idle, 5, None)]
+        {
+            let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+            table.set_phase(id, phase, at(0));
+            assert_eq!(table.remove_closed(id, at(closed_at)), reason);
+        }
     }
 
     #[test]
