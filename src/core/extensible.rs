@@ -103,6 +103,15 @@ mod tests {
     }
 
     #[test]
+    fn a_time_is_stored_in_whole_microseconds() {
+        let time = "2026-10-25T02:30:00.123456789+01:00".parse().unwrap();
+        let stored = super::time::serialize(&time, serde_json::value::Serializer).unwrap();
+        assert_eq!(stored, json!(1_792_891_800_123_456_i64));
+        let read = super::time::deserialize(&stored).unwrap();
+        assert_eq!(super::time::serialize(&read, serde_json::value::Serializer).unwrap(), stored);
+    }
+
+    #[test]
     fn a_changed_record_keeps_the_fields_of_a_later_release() {
         let mut stored = json!({"hash": "AQI=", "later": {"list": [u64::MAX, -1, null, "text"]}});
         let mut sample: Sample = serde_json::from_str(&stored.to_string()).unwrap();

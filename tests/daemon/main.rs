@@ -25,4 +25,5 @@ mod support;
 mod syslog;
 mod task_list;
 mod tasks;
+mod time;
 mod tls;

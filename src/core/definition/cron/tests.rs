@@ -2,6 +2,7 @@ use chrono::{NaiveDateTime, TimeDelta, Utc};
 use proptest::prelude::*;
 
 use super::*;
+use crate::revision::Digest;
 
 /// 1 November 2026 is a Sunday.
 const START: &str = "2026-11-01 00:00:00";
@@ -181,6 +182,31 @@ fn times_around_offset_changes_match_a_minute_by_minute_simulation() {
                 assert_eq!(found, expected.collect::<Vec<_>>(), "{text} in {name}");
             }
         }
+    }
+}
+
+/// Agents of different releases compare these hashes of their windows.
+#[test]
+fn the_hash_of_a_schedule_and_its_zone_never_changes() {
+    for (zone, hash) in [
+        (None, "11e1f21922021fe731ad84347b3f7b8e"),
+        (Some("UTC"), "11e1f21922021fe731ad84347b3f7b8e"),
+        (BERLIN, "c1028906ec357823c96eb47491bda79c"),
+        (Some("Australia/Lord_Howe"), "f4dfffd26f2c4c99dec7735455109e2f"),
+        (Some("Asia/Kathmandu"), "1e8c7aa2470da6f853a41915c95b1a0d"),
+    ] {
+        let cron = Cron::in_zone("0 22 L * MON-THU", zone).unwrap();
+        assert_eq!(String::from(Digest::of(&cron.resolved())), hash, "{zone:?}");
+    }
+}
+
+#[test]
+fn zone_names_are_spelled_as_stored_tasks_have_them() {
+    for name in ["UTC", "Etc/UTC", "GMT", "US/Eastern", "Asia/Calcutta", "Etc/GMT-2"] {
+        assert_eq!(Zone::from_name(&name.to_lowercase()).unwrap().name(), name);
+    }
+    for name in ["Etc/Unknown", "localtime", "+01:00", "CET-1CEST,M3.5.0,M10.5.0/3"] {
+        assert_eq!(Zone::from_name(name), None);
     }
 }
 
