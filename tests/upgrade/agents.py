@@ -107,11 +107,12 @@ class Agent:
         self.address = f"{site.host}:{self.port}"
         self.gossip = f"{site.host}:{self.port + 1}"
         self.program = Path()
+        #: Text that only the file of this agent has.
+        self.configuration = ""
         self.server: harness.Server | None = None
         self.dir.mkdir()
 
-    def start(self, program: Path, in_cluster: str = "", flags: tuple[str, ...] = ()) -> None:
-        """Starts the program. `in_cluster`: more text for the block `cluster`."""
+    def write_configuration(self) -> None:
         site = self.site
         text = f'id = "{self.id}"\nhttp_addr = "{self.address}"\ndata_dir = "data"\nlog_format = "json"\n'
         if len(site.agents) > 1:
@@ -120,7 +121,6 @@ class Agent:
 high_availability {{
   cluster {{
     {site.in_cluster}
-    {in_cluster}
     gossip {{
       bind         = "{self.gossip}"
       join         = {json.dumps([agent.gossip for agent in site.agents])}
@@ -137,10 +137,13 @@ high_availability {{
   }}
 }}
 """
-        (self.dir / "agent.hcl").write_text(text + site.configuration)
+        (self.dir / "agent.hcl").write_text(text + site.configuration + self.configuration)
+
+    def start(self, program: Path, flags: tuple[str, ...] = ()) -> None:
+        self.write_configuration()
         self.program = program
         words = [str(program), "start", "-config-file", "agent.hcl", *flags]
-        self.server = harness.Server(self.dir, words, self.address, self.dir / "log", env=site.environment)
+        self.server = harness.Server(self.dir, words, self.address, self.dir / "log", env=self.site.environment)
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> int:
         """Ends the process, and returns its exit code."""
@@ -271,6 +274,13 @@ class Site:
         leader = self.leader()
         for agent in sorted(self.running(), key=lambda agent: agent is leader):
             agent.stop()
+
+    def reload(self, configuration: str) -> None:
+        """Gives all agents this configuration without a restart."""
+        self.configuration = configuration
+        for agent in self.running():
+            agent.write_configuration()
+            agent.expect("POST", "/v1/cluster/reload")
 
     def lead(self, agent: Agent) -> Agent:
         """Transfers leadership until this agent leads. The successor is the other one with the lowest ID."""

@@ -6,19 +6,22 @@
 The kinds are single, cluster, encrypted, alive (`leadership = "alive"`) and pinned-VERSION, and `store` for write_format_1.rs.
 
 An archive has the data directories of a site, its keys and its module, and in site.json its configuration and all that the release showed
-before it stopped.
+before it stopped. A task can return to the configuration files for only 24 hours, so an archive with such a task opens with libfaketime,
+at the time of its recording. That needs a dynamically linked PROGRAM.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import platform
 import re
 import shutil
 import signal
 import subprocess
 import sys
 import tarfile
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -47,6 +50,20 @@ ARCHIVES = HERE / "data"
 
 KINDS = ["single", "cluster", "encrypted", "alive", f"pinned-{LOWEST_VERSION}"]
 
+FAKETIME = Path(f"/usr/lib/{platform.machine()}-linux-gnu/faketime/libfaketime.so.1")
+
+#: The instances that fail their checks after the task `kept` has applied them.
+KEPT = ["web-1", "web-2", "web-3"]
+
+#: The fields of site.json that older archives do not have.
+OPTIONAL: dict[str, Any] = {
+    "leadership": "quorum",
+    "pin": None,
+    "own_configuration": {},
+    "keeps_instances": False,
+    "left": None,
+}
+
 #: Fields of answers that describe the request, or the agents of the moment.
 NOT_STORED = {"request_id", "answered_by", "observed_by", "members"}
 
@@ -74,6 +91,33 @@ task {{
   {more}
 }}
 """
+
+
+def watch(service: str) -> str:
+    """The keys of a task that runs as soon as this service of the inventory changes."""
+    return f'condition "services" {{ inventory = "site" names = ["{service}"] }}\nbuffer_period {{ enabled = false }}\n'
+
+
+def overridden_task(agent: Agent) -> str:
+    """The task `own`, whose arguments and variable names differ on each agent. It writes both to a file."""
+    script = f"echo {agent.id} $(env | grep ^OWN_) >$HOME/own"
+    return command_task("own", script, f'run_env {{ set = {{ OWN_{agent.id} = "set" }} }}')
+
+
+def leaving_task(argument: str) -> str:
+    """The task `left`, which has a guard."""
+    return f'task {{\nname = "left"\ncommand = ["echo", "{argument}"]\nmax_change_percent = 50\n{watch("db")}}}\n'
+
+
+def write_inventory(site: Site, **statuses: list[str]) -> None:
+    """Gives each service one instance for each of its statuses."""
+    instances = [
+        {"id": f"{name}-{number}", "name": name, "address": f"10.0.0.{number}", "port": port, "status": status}
+        for port, (name, of_service) in enumerate(statuses.items(), 8000)
+        for number, status in enumerate(of_service, 1)
+    ]
+    (site.dir / "draft").write_text(json.dumps(instances))
+    (site.dir / "draft").replace(site.dir / "inventory.json")
 
 
 def link_module(site: Site, tasks: tuple[str, ...] = ()) -> None:
@@ -137,9 +181,10 @@ class Recording:
         self.pin = pin
         self.is_cluster = len(site.agents) > 1
         self.has_quorum = self.is_cluster and site.leadership == "quorum"
-        self.has_plans = pin is None or pin >= 5
-        self.has_delegation = self.has_quorum and self.has_plans
-        self.has_deployments = site.leadership == "quorum" and (pin is None or pin >= 7)
+        self.has_revisions = site.leadership == "quorum"
+        self.has_per_service = pin is None or pin >= 13
+        #: The block of the task that has left the files, and the revisions that it had.
+        self.left: dict[str, Any] | None = None
         #: The ids of all events of the task `often`, which has more of them than a status shows.
         self.older_events: list[str] = []
 
@@ -158,12 +203,17 @@ class Recording:
                 command_task("deleted"),
                 module_task("applied"),
                 module_task("drifted", 'drift { every = "10s" }'),
-                module_task("planned", 'approval = "always"') if self.has_plans else "",
+                module_task("planned", 'approval = "always"'),
+                module_task("kept", watch("web") + "per_service = true") if self.has_per_service else "",
+                'inventory "site" { command = ["cat", "../inventory.json"] }\n',
                 'access { default = "read" }\n',
                 serve_states(site) if site.leadership == "alive" else "",
             ]
         )
-        write_module(site, ("applied", "drifted", "planned"))
+        for agent in site.agents if self.has_quorum else []:
+            agent.configuration = overridden_task(agent)
+        write_module(site, ("applied", "drifted", "planned", "kept"))
+        write_inventory(site, web=["passing"] * 3, db=["passing"] * 3)
         # Without a quorum, agents that start together would interrupt each other's runs.
         is_paused = site.leadership == "alive"
         leader = site.start(self.program, ("-paused",) if is_paused else ())
@@ -183,11 +233,30 @@ class Recording:
             # Values above 2 KiB are files of their own.
             for serial, size in enumerate((10, 3_000, 100_000), 1):
                 leader.expect("PUT", "/v1/cluster/state/made", terraform_state(serial, size))
+        if self.has_revisions:
+            self.remove_a_task(leader)
+        # All checks of `web` fail, so that no timer removes its instances, and `db` loses more than its guard allows.
+        write_inventory(site, web=["critical"] * 3, db=["passing"])
+        leader.expect("POST", "/v1/inventories/site/refresh")
         leader.wait_for_rest()
-        if self.has_delegation:
+        if self.has_quorum:
             leader = self.delegate_a_run()
         self.verify(leader)
         return leader
+
+    def remove_a_task(self, leader: Agent) -> None:
+        """A task applies two revisions, is disabled, and leaves the files."""
+        others = self.site.configuration
+        for runs, argument in enumerate(("first", "second"), 1):
+            self.site.reload(others + leaving_task(argument))
+            until(f"the {argument} run of left", partial(has_succeeded, leader, "left", runs))
+            leader.wait_for_rest()
+        leader.expect("PATCH", "/v1/tasks/left", {"enabled": False})
+        answers = shown(leader, ["/v1/tasks/left", "/v1/tasks/left/history"])
+        require(len(answers["/v1/tasks/left/history"]["revisions"]) == 2, f"left has two revisions: {answers}")
+        self.left = {"block": leaving_task("second"), "answers": answers}
+        self.site.reload(others)
+        until("left to be removed", lambda: leader.request("GET", "/v1/tasks/left").status == 404)
 
     def delegate_a_run(self) -> Agent:
         """Restarts the site with delegation, and lets a follower execute a run. Returns the leader."""
@@ -216,6 +285,9 @@ class Recording:
             "sees": ["success"] * 2,
             "often": ["success"] * len(self.older_events),
         }
+        if self.has_per_service:
+            expected["kept"] = ["success"]
+            require(kept(leader) == KEPT, f"the failing instances are kept: {kept(leader)}")
         for task, outcomes in expected.items():
             runs = leader.get(f"/v1/runs?task={task}&limit=100")["runs"]
             found = [run["outcome"] for run in reversed(runs) if run["trigger"] != "terraform"]
@@ -234,10 +306,9 @@ class Recording:
 
         def has_drifted() -> bool:
             drift = shown(leader, ["/v1/cluster/tasks"])["/v1/cluster/tasks"]["drifted"] or {}
-            # Without a quorum, 0.8.0 records the check, but not the tainted resource.
-            return bool(drift.get("checked" if self.site.leadership == "alive" else "found"))
+            return bool(drift.get("found"))
 
-        for task in ("applied", "drifted"):
+        for task in ("applied", "drifted", *(["kept"] if self.has_per_service else [])):
             until(f"the run of {task}", partial(leader.events, task))
         leader.wait_for_rest()
         terraform("applied", "state", "list")
@@ -249,7 +320,7 @@ class Recording:
         leader.expect("POST", "/v1/tasks", api_task("made", description="Zürich, 東京 " * 200))
         for name in ("made-disabled", "made-deleted"):
             leader.expect("POST", "/v1/tasks", api_task(name))
-        if self.has_deployments:
+        if self.has_revisions:
             leader.expect("POST", "/v1/tasks", api_task("deployed"))
             leader.expect("POST", "/v1/tasks/deployed/deploy", api_task("deployed", command=["echo", "second"]))
         for name, enabled in (("disabled", False), ("made-disabled", False), ("enabled", True)):
@@ -323,21 +394,35 @@ class Recording:
             "epoch": leader.get("/v1/cluster")["epoch"],
             "events": self.older_events,
             "answers": answers,
+            "own_configuration": {agent.id: agent.configuration for agent in site.agents if agent.configuration},
+            "keeps_instances": self.has_per_service,
+            "left": self.left,
+            "recorded_at": int(time.time()),
         }
 
     def paths(self, leader: Agent) -> list[str]:
         """The requests that show everything."""
         paths = ["/v1/tasks", "/v1/status/tasks?include=events", "/v1/cluster/tasks", "/v1/runs?limit=1000"]
-        paths += ["/v1/tokens"]
-        paths += ["/v1/tasks/planned/plan"] if self.has_plans else []
-        paths += [f"/v1/tasks/{task}/history" for task in ("applied", "deployed") if self.has_deployments]
-        if self.site.leadership == "quorum":
+        paths += ["/v1/tokens", "/v1/tasks/planned/plan"]
+        if self.has_revisions:
+            paths += [f"/v1/tasks/{task}/history" for task in ("applied", "deployed")]
             paths += [f"/v1/runs/{leader.events(task)[0]['id']}/log" for task in ("often", "fails", "applied")]
         if self.has_quorum:
-            paths += ["/v1/keyring", "/v1/cluster/state"]
+            paths += ["/v1/keyring", "/v1/cluster/state", "/v1/tasks/own/history"]
             for state in leader.get("/v1/cluster/state")["states"]:
                 paths += [f"/v1/cluster/state/{state['task']}?version={it['version']}" for it in state["versions"]]
         return paths
+
+
+def has_succeeded(agent: Agent, task: str, times: int) -> bool:
+    return [event["success"] for event in agent.events(task)] == [True] * times
+
+
+def kept(agent: Agent) -> list[str]:
+    """The failing instances that the task `kept` keeps."""
+    (task,) = (it for it in agent.get("/v1/cluster/tasks")["tasks"] if it["name"] == "kept")
+    services = task.get("per_service", {}).get("kept_failing", [])
+    return sorted(it["id"] for it in agent.get("/v1/tasks/kept/instances")["instances"] if it["service"] in services)
 
 
 def holds(agent: Agent) -> dict[str, Any]:
@@ -354,7 +439,7 @@ def save(site: Site, name: str, about: dict[str, Any]) -> None:
         return entry
 
     with tarfile.open(ARCHIVES / f"{name}.tar.xz", "w:xz") as archive:
-        for pattern in ("site.json", "*.key", "module", "a?/data"):
+        for pattern in ("site.json", "inventory.json", "*.key", "module", "a?/data"):
             for path in sorted(site.dir.glob(pattern)):
                 archive.add(path, path.relative_to(site.dir), filter=anonymous)
 
@@ -379,6 +464,11 @@ def record(program: Path, commit: str, kind: str) -> None:
         site.stop()
         require(not pin or all(agent.stored_version() == pin for agent in site.agents), f"version {pin} is stored")
         save(site, f"{commit}-{kind}", about)
+    # What the release itself does not find in the archive was only in its memory.
+    (archive,) = find_archives([f"{commit}-{kind}"])
+    if problems := check(program, archive):
+        archive.unlink()
+        raise CheckError("\n".join([f"the release does not open {archive.name} whole:", *problems]))
 
 
 def record_store(writer: Path, commit: str) -> None:
@@ -389,21 +479,38 @@ def record_store(writer: Path, commit: str) -> None:
         save(site, f"{commit}-store", {"terraform": "", "events": [], **json.loads(done.stdout)})
 
 
-@contextmanager
-def unpacked(archive: Path) -> Iterator[tuple[Site, dict[str, Any]]]:
-    """The stopped site of an archive, and its site.json. A pin that is too low is removed, as an operator would."""
+def read_about(archive: Path) -> dict[str, Any]:
+    """The site.json of an archive."""
     with tarfile.open(archive) as files:
         recorded = json.load(files.extractfile("site.json") or sys.exit(f"{archive} has no site.json"))
-    about = {"leadership": "quorum", "pin": None, **recorded}
-    with Site(about["agents"]) as site:
-        shutil.unpack_archive(archive, site.dir)
-        site.configuration, site.in_cluster, site.token = about["configuration"], about["cluster"], about["token"]
-        site.leadership = about["leadership"]
-        if about["pin"] and about["pin"] >= LOWEST_VERSION:
-            site.in_cluster += f"\nversion = {about['pin']}"
-        link_module(site)
-        pretend_terraform(site, about["terraform"])
-        yield site, about
+    return {**OPTIONAL, **recorded}
+
+
+def unpack(archive: Path, site: Site) -> dict[str, Any]:
+    """Fills an empty site from an archive, and returns its site.json. A pin that is too low is removed, as an operator would."""
+    about = read_about(archive)
+    shutil.unpack_archive(archive, site.dir)
+    site.configuration, site.in_cluster, site.token = about["configuration"], about["cluster"], about["token"]
+    site.leadership = about["leadership"]
+    if about["pin"] and about["pin"] >= LOWEST_VERSION:
+        site.in_cluster += f"\nversion = {about['pin']}"
+    for agent in site.agents:
+        agent.configuration = about["own_configuration"].get(agent.id, "")
+    if about["left"]:
+        set_clock(site, about["recorded_at"] + 60)
+    link_module(site)
+    pretend_terraform(site, about["terraform"])
+    return about
+
+
+@contextmanager
+def unpacked(archive: Path) -> Iterator[tuple[Site, dict[str, Any]]]:
+    """The stopped site of an archive, and its site.json."""
+    with Site(read_about(archive)["agents"]) as site:
+        yield site, unpack(archive, site)
+        if "FAKETIME" in site.environment:
+            # libfaketime leaves files in /dev/shm if its process is killed.
+            site.stop()
 
 
 def check(program: Path, archive: Path) -> list[str]:
@@ -414,11 +521,47 @@ def check(program: Path, archive: Path) -> list[str]:
                 leader = site.start(program)
                 compare(leader, about)
                 site.stop()
-            if not site.start(program).run_task("often")["success"]:
-                raise CheckError("a new run fails")
+            leader = site.start(program)
+            require(leader.run_task("often")["success"], "a new run succeeds")
+            if about["left"]:
+                check_return(site, about["left"])
+            if about["own_configuration"]:
+                check_overrides(site)
     except CheckError as failure:
         return str(failure).splitlines()
     return []
+
+
+def check_return(site: Site, left: dict[str, Any]) -> None:
+    """The task that left the files returns with its `enabled` flag, its revisions and its guard baseline."""
+    site.reload(site.configuration + left["block"])
+    leader = site.leader()
+    until("left to return", lambda: leader.request("GET", "/v1/tasks/left").ok)
+    if problems := list(differences(left["answers"], shown(leader, list(left["answers"])), "GET")):
+        raise CheckError("\n".join(problems))
+    leader.expect("PATCH", "/v1/tasks/left", {"enabled": True})
+
+    def is_guarded() -> bool:
+        require(not leader.events("left"), "left does not run")
+        (task,) = (it for it in leader.get("/v1/cluster/tasks")["tasks"] if it["name"] == "left")
+        return any(obstacle["name"] == "guard" for obstacle in task["obstacles"])
+
+    until("the guard of left to trip", is_guarded)
+
+
+def check_overrides(site: Site) -> None:
+    """Two agents run the task `own` with their own values. The revision has the values of at most one."""
+    for agent in site.agents[:2]:
+        event = site.lead(agent).run_task("own")
+        written = (site.dir / "own").read_text().split() if event["success"] else event
+        require(written == [agent.id, f"OWN_{agent.id}=set"], f"{agent.id} runs with its overrides: {written}")
+
+
+def set_clock(site: Site, start: int) -> None:
+    """Makes the wall clock of the agents continue from this Unix time."""
+    require(FAKETIME.exists(), f"{FAKETIME} exists (install the package faketime)")
+    offset = f"{start - int(time.time()):+}"
+    site.environment |= {"LD_PRELOAD": str(FAKETIME), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
 def pretend_terraform(site: Site, version: str) -> None:
@@ -435,10 +578,14 @@ def pretend_terraform(site: Site, version: str) -> None:
 
 def compare(leader: Agent, about: dict[str, Any]) -> None:
     leader.wait_for_members()
+    if about["keeps_instances"]:
+        until("the inventory to be polled", lambda: leader.get("/v1/tasks/kept/instances")["complete"])
     leader.wait_for_rest()
     problems = list(differences(about["answers"], shown(leader, list(about["answers"])), "GET"))
-    kept = {run["id"] for run in leader.get("/v1/runs?task=often&limit=100")["runs"]}
-    problems += [f"the event {event} is lost" for event in about["events"] if event not in kept]
+    events = {run["id"] for run in leader.get("/v1/runs?task=often&limit=100")["runs"]}
+    problems += [f"the event {event} is lost" for event in about["events"] if event not in events]
+    if about["keeps_instances"] and kept(leader) != KEPT:
+        problems.append(f"the kept instances are {kept(leader)}")
     if leader.get("/v1/cluster")["epoch"] <= about["epoch"]:
         problems.append(f"the epoch is not above {about['epoch']}")
     problems += [f"{task} has {found}" for task, found in holds(leader).items()]

@@ -36,20 +36,18 @@ from facts import Fact
 
 RECORDS = HERE / "surface"
 
-#: The facts about names that the recorded release marks as deprecated. `request_id` as an object is the `RequestId` union.
-DEPRECATED = re.compile(
-    r"\b(quorate_foca_errors_total|quorate_lease_seconds_left|TaskShown|Tasks?Now|RunNow)\b|request_id(:object|\.)"
-)
-
 #: Blocks that need a label, with the labels to look at.
 LABELLED = {
     "by_certificate": ["name"],
     "condition": ["catalog-services", "consul-kv", "members", "schedule", "services"],
     "driver": ["terraform"],
+    "inventory": ["name"],
     "module_input": ["consul-kv", "services"],
     "notify": ["name"],
     "source_input": ["consul-kv", "services"],
     "storage": ["consul"],
+    "target": ["name"],
+    "window": ["name"],
     "witness": ["consul"],
 }
 
@@ -377,7 +375,7 @@ def record(program: Path, commit: str) -> None:
 
     # What depends on timing is not in every survey.
     surveys = [Survey(program, source, generous=False).all() for _ in range(3)]
-    promised = (fact for fact in set.intersection(*surveys) if not DEPRECATED.search(" ".join(fact)))
+    promised = set.intersection(*surveys)
     for file in RECORDS.glob("*.txt"):
         file.unlink()
     head = f"# What the user docs of the release {commit} show. Written by scripts/release/record.\n"
