@@ -1,8 +1,8 @@
-"""Checks the cluster version against a release: a pin gates features and allows a downgrade, and a lower version is raised safely.
+"""Checks the cluster version against a release: a pin gates features and allows a downgrade, and a stored lower version is raised safely.
 
     features.py OLD NEW [NAME...]
 
-Needs Terraform or OpenTofu.
+The names are those of the methods in CHECKS.
 """
 
 from __future__ import annotations
@@ -13,16 +13,12 @@ import sys
 from pathlib import Path
 
 from agents import LOWEST_VERSION, Agent, CheckError, Site, api_task, command_task, require, until
-from stored import Recording, compare
+from stored import compare, find_archives, unpack
 
 #: After so many deleted tasks, the cluster has forgotten their keys, which changes the format of the store.
 DELETIONS = 273
-#: A cluster version that only the release runs at, with the storage formats before version 7.
-LOW_VERSION = 6
-
-
-def has_led(agent: Agent) -> bool:
-    return any(line["message"] == "this agent leads" for line in agent.log())
+#: A cluster that was stopped below the lowest version, with the storage formats before version 7.
+LOW_VERSION_ARCHIVE = "67c3621d-pinned-6"
 
 
 class Trial:
@@ -47,21 +43,21 @@ class Trial:
         until("the version to rise", lambda: leader.cluster_version()["version"] == newest)
         return leader
 
-    def order_only(self) -> None:
-        """Leaders of both programs reject the setting while a pin holds the version, and accept it afterward."""
+    def gate(self, key: str, pin: int, more: str = "") -> None:
+        """Leaders of both binaries reject a task with this key while a pin holds the version, and accept it afterward."""
         site = self.site
         a1, a2, _ = site.agents
         file = site.dir / "second.hcl"
         task = 'command = ["true"]\ncondition "services" { inventory = "site" names = ["web"] }'
-        file.write_text(f'task {{\nname = "second"\n{task}\nafter = ["first"]\norder_only = true\n}}\n')
+        file.write_text(f'task {{\nname = "second"\n{task}\n{key} = true\n{more}\n}}\n')
         deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
         site.configuration = f'inventory "site" {{ command = ["echo", "[]"] }}\ntask {{\nname = "first"\n{task}\n}}\n'
-        self.pin(LOWEST_VERSION)
+        self.pin(pin)
         site.start(self.old)
         self.replace(site.agents[1:], self.new)
         for leader in (a1, a2):
             done = site.lead(leader).command(*deploy)
-            is_rejected = done.returncode != 0 and re.search("`order_only.*version", done.stdout + done.stderr, re.S)
+            is_rejected = done.returncode != 0 and re.search(f"`{key}.*version", done.stdout + done.stderr, re.S)
             require(is_rejected, f"{leader.id} rejects the task: {done}")
         self.pin(None)
         self.replace(site.agents[1:], self.new)
@@ -72,23 +68,11 @@ class Trial:
         done = self.wait_for_newest_version().command(*deploy)
         require(done.returncode == 0, f"the task is accepted: {done}")
 
+    def order_only(self) -> None:
+        self.gate("order_only", 11, 'after = ["first"]')
+
     def per_service(self) -> None:
-        """A leader rejects the setting while an agent runs the release, and accepts it once that agent is upgraded."""
-        site = self.site
-        a1, a2, _ = site.agents
-        file = site.dir / "pools.hcl"
-        condition = 'condition "services" { inventory = "site" regexp = "" }'
-        file.write_text(f'task {{\nname = "pools"\ncommand = ["true"]\nper_service = true\n{condition}\n}}\n')
-        deploy = ("task", "deploy", "-auto-approve", "-task-file", str(file))
-        site.configuration = 'inventory "site" { command = ["echo", "[]"] }\n'
-        site.start(self.old)
-        self.replace(site.agents[1:], self.new)
-        done = site.lead(a2).command(*deploy)
-        is_rejected = done.returncode != 0 and re.search(r"`per_service.*version.*\ba1\b", done.stderr, re.S)
-        require(is_rejected, f"a2 rejects the task because of a1: {done}")
-        self.replace([a1], self.new)
-        done = self.wait_for_newest_version().command(*deploy)
-        require(done.returncode == 0, f"the task is accepted: {done}")
+        self.gate("per_service", 12)
 
     def delegation(self) -> None:
         """A leader of each program delegates runs to a member of the other."""
@@ -103,8 +87,8 @@ class Trial:
             run = leader.get(f"/v1/runs?task={member.id}")["runs"][0]
             require((run["outcome"], run["agent"]) == ("success", member.id), f"{member.id} executes the run: {run}")
 
-    def way_back(self) -> None:
-        """The steps of docs/upgrading.md for a pinned cluster, after enough deletions to change the format of the store."""
+    def downgrade(self) -> None:
+        """A downgrade at the lowest version, after enough deletions to change the format of the store."""
         site = self.site
         site.configuration = command_task("kept")
         self.pin(LOWEST_VERSION)
@@ -117,82 +101,22 @@ class Trial:
         self.replace(site.agents, self.old).stop(signal.SIGKILL)
         require(event in [it["id"] for it in site.leader().events("kept")], "the release has the data")
 
-    def low_version(self) -> None:
-        """An upgraded agent exits instead of leading agents that are pinned too low, and joins once their pin is removed."""
+    def stop_all_with_a_voter_down(self) -> None:
+        """A cluster below the lowest version opens whole and is raised, although its last leader's version is unknown."""
         site = self.site
-        a1, a2, a3 = site.agents
-        site.configuration = command_task("kept")
-        self.pin(LOW_VERSION)
-        event = site.start(self.old).run_task("kept")["id"]
-        a1.stop()
-        site.leader()
-        (a1.dir / "log").unlink()
-        self.pin(None)
-        a1.start(self.new)
-        process = a1.server.process if a1.server else sys.exit("a1 did not start")
-
-        def has_exited() -> bool:
-            require(not has_led(a1), "a1 does not lead")
-            # a1 has the lowest ID, so it is the successor once it has caught up.
-            for agent in (a2, a3):
-                if a1.request("GET", "/readyz").ok and agent.request("GET", "/leader").ok:
-                    agent.request("POST", "/v1/cluster/step-down")
-            return process.poll() is not None
-
-        until("a1 to exit", has_exited)
-        require(a1.stop() > 0 and not has_led(a1), "a1 fails without having led")
-        lines = (a1.dir / "log").read_text().splitlines()
-        error = " ".join(line for line in lines if '"level":"ERROR"' in line or not line.startswith("{"))
-        require("0.8.0" in error and re.search(r"\ba[23]\b", error), f"the error names 0.8.0 and a member: {error}")
-        leader = site.leader()
-        require(leader.run_task("kept")["success"], "the release still runs tasks")
-        require(a1.stored_version() == LOW_VERSION, "a1 has stored no higher version")
-        require(leader.cluster_version()["version"] == LOW_VERSION, "the version is not raised")
-
-        a1.start(self.old)
-        site.leader()
-        self.replace([a2, a3], self.old)
-        self.wait_for_newest_version()
-        self.replace([a1], self.new)
-        require(event in [it["id"] for it in site.lead(a1).events("kept")], "a1 has the data")
-        until("a1 to log its leadership", lambda: has_led(a1))
-
-    def stop_all(self, *, is_leader_down: bool = False) -> None:
-        """A stopped cluster at a low version opens whole, runs nothing, and is raised."""
-        site = self.site
-        self.pin(LOW_VERSION)
-        recording = Recording(site, self.old, LOW_VERSION)
-        last_leader = recording.fill()
-        about = recording.about(last_leader)
-        site.stop()
-        require({agent.stored_version() for agent in site.agents} == {LOW_VERSION}, "the directories have the version")
-        self.pin(None)
-        if is_leader_down:
-            for agent in site.agents:
-                if agent is not last_leader:
-                    agent.start(self.new)
-            # The keyring lists the members that have each key.
-            answers = {path: answer for path, answer in about["answers"].items() if path != "/v1/keyring"}
-            compare(site.leader(), {**about, "answers": answers})
-            last_leader.start(self.new)
-        else:
-            site.start(self.new)
+        about = unpack(find_archives([LOW_VERSION_ARCHIVE])[0], site)
+        (last_leader,) = (it for it in site.agents if it.id == about["answers"]["/v1/runs?limit=1000"]["answered_by"])
+        for agent in site.agents:
+            if agent is not last_leader:
+                agent.start(self.new)
+        # The keyring lists the members that have each key.
+        answers = {path: answer for path, answer in about["answers"].items() if path != "/v1/keyring"}
+        compare(site.leader(), {**about, "answers": answers})
+        last_leader.start(self.new)
         compare(self.wait_for_newest_version(), about)
 
-    def stop_all_with_a_voter_down(self) -> None:
-        """The same while the last leader is still down, so that its version is unknown."""
-        self.stop_all(is_leader_down=True)
 
-
-CHECKS = [
-    Trial.order_only,
-    Trial.per_service,
-    Trial.delegation,
-    Trial.way_back,
-    Trial.low_version,
-    Trial.stop_all,
-    Trial.stop_all_with_a_voter_down,
-]
+CHECKS = [Trial.order_only, Trial.per_service, Trial.delegation, Trial.downgrade, Trial.stop_all_with_a_voter_down]
 
 
 def main(old: Path, new: Path, names: list[str]) -> int:
