@@ -38,7 +38,8 @@ const CORE: &[(&str, &[&str])] = &[
     ("parts", &[]),
     ("plan", &["definition", "ids", "resource_changes", "revision", "task"]),
     ("workspace", &["ids", "resource_changes", "state"]),
-    ("extensible", &[]), // Every module may use it.
+    ("extensible", &[]),
+    ("time", &[]),
     ("state", &["hold", "ids", "parts", "resource_changes"]),
     ("keyring", &[]),
     ("access", &[]),
@@ -93,6 +94,9 @@ const CORE: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The modules of `src/core` that every other one may use.
+const SHARED: &[&str] = &["extensible", "time"];
+
 /// The coordinator's lower layers, from the bottom up. Each may use only the modules before it.
 const COORDINATOR: &[&str] = &[
     "eligibility",
@@ -132,8 +136,9 @@ fn core_modules_use_only_lower_layers() {
         lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.trim_start_matches("pub ").starts_with("mod "));
     assert_eq!(declared.count(), CORE.len(), "every module of the core needs its row");
     for (module, may) in CORE {
-        let is_in_core =
-            |named: &str| named == "cluster" || (named != "extensible" && CORE.iter().any(|(name, _)| *name == named));
+        let is_in_core = |named: &str| {
+            named == "cluster" || (!SHARED.contains(&named) && CORE.iter().any(|(name, _)| *name == named))
+        };
         wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
     }
     assert!(wrong.is_empty(), "a module uses a higher layer:\n{}", wrong.join("\n"));

@@ -251,7 +251,7 @@ impl Authorizer {
 
 /// Returns the current time in Unix seconds.
 fn now() -> i64 {
-    clock::utc().timestamp()
+    clock::wall().as_second()
 }
 
 /// Decodes stored tokens, skipping unreadable ones.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
 use quorate_peer::replica::Replica;
 use quorate_proto::message::Entry;
@@ -52,8 +52,8 @@ impl StoredLeadership {
         Some(PastLeader {
             leader: MemberId::new(self.leader).ok()?,
             epoch: Epoch(self.epoch),
-            started_at: DateTime::from_timestamp_millis(self.started_at)?,
-            ended_at: self.ended_at.and_then(DateTime::from_timestamp_millis),
+            started_at: Timestamp::from_millisecond(self.started_at).ok()?,
+            ended_at: self.ended_at.and_then(|millis| Timestamp::from_millisecond(millis).ok()),
             election_reason: self.election_reason,
             end_reason: self.end_reason,
         })
@@ -66,8 +66,8 @@ impl From<&PastLeader> for StoredLeadership {
         Self {
             epoch: term.epoch.0,
             leader: term.leader.to_string(),
-            started_at: term.started_at.timestamp_millis(),
-            ended_at: term.ended_at.map(|until| until.timestamp_millis()),
+            started_at: term.started_at.as_millisecond(),
+            ended_at: term.ended_at.map(Timestamp::as_millisecond),
             election_reason: truncate(&term.election_reason),
             end_reason: truncate(&term.end_reason),
         }
@@ -178,12 +178,12 @@ pub fn merge_terms(stored: Vec<PastLeader>, observed_terms: &[PastLeader]) -> Ve
 
 #[cfg(test)]
 mod tests {
-    use chrono::Utc;
+    use jiff::Timestamp;
 
     use super::*;
 
-    fn at(millis: i64) -> DateTime<Utc> {
-        DateTime::from_timestamp_millis(millis).unwrap()
+    fn at(millis: i64) -> Timestamp {
+        Timestamp::from_millisecond(millis).unwrap()
     }
 
     fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end_reason: &str) -> PastLeader {

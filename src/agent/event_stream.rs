@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{EventReplay, TaskEvent};
 use quorate_proto::MemberId;
@@ -39,7 +39,7 @@ pub struct Entry {
     /// The sequence number within the epoch.
     pub number: u64,
     /// When this agent saw it.
-    pub observed_at: DateTime<Utc>,
+    pub observed_at: Timestamp,
     /// The event.
     pub event: ClusterEvent,
 }
@@ -84,7 +84,7 @@ impl EventStream {
     }
 
     /// Resets the stream when this agent becomes the leader in a new epoch.
-    pub(super) fn start_epoch(&self, recap: EventReplay, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
+    pub(super) fn start_epoch(&self, recap: EventReplay, cluster: &ClusterSnapshot, now: Timestamp) {
         let EventReplay { epoch, previous_epoch, end_events, is_truncated, absent_members, holds_and_plans } = recap;
         let mut ring = self.ring();
         *ring = Ring {
@@ -95,7 +95,7 @@ impl EventStream {
             ..Ring::default()
         };
         for end_event in end_events {
-            let ended_at = end_event.result().map_or(now, |event| event.end_time.to_utc());
+            let ended_at = end_event.result().map_or(now, |event| event.end_time);
             ring.push(ClusterEvent::Task(Box::new(end_event)), ended_at);
         }
         ring.push(
@@ -114,7 +114,7 @@ impl EventStream {
     }
 
     /// Adds the next event of the coordinator.
-    pub(super) fn add(&self, event: ClusterEvent, now: DateTime<Utc>) {
+    pub(super) fn add(&self, event: ClusterEvent, now: Timestamp) {
         self.ring().push(event, now);
     }
 
@@ -151,7 +151,7 @@ impl EventStream {
 }
 
 impl Ring {
-    fn push(&mut self, event: ClusterEvent, now: DateTime<Utc>) {
+    fn push(&mut self, event: ClusterEvent, now: Timestamp) {
         self.last_number += 1;
         self.entries.push_back(Entry { number: self.last_number, observed_at: now, event });
         if self.entries.len() > ENTRIES_MAX {

@@ -12,7 +12,7 @@ mod rejection;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::Lease;
@@ -237,8 +237,8 @@ impl Notifier {
     }
 
     async fn send_health_change(&self, lease: Lease, change: Change, delivered: &mut DeliveryHistory) {
-        let (Change { marker, is_problem, member, text }, now) = (change, clock::utc());
-        let id = format!("member-{marker}-{}", now.timestamp_micros());
+        let (Change { marker, is_problem, member, text }, now) = (change, clock::wall());
+        let id = format!("member-{marker}-{}", now.as_microsecond());
         let content = (Kind::Member, id, Subject::Member(member.to_string()), text, String::new());
         if self.deliver(lease, &self.address(content, lease.epoch().0, now)).await {
             delivered.set(&marker, is_problem);
@@ -248,7 +248,7 @@ impl Notifier {
 
     /// Returns the current member states as entries.
     fn current_member_entries(&self) -> Vec<Entry> {
-        let (members, now) = (self.cluster.borrow().view.members.clone(), clock::utc());
+        let (members, now) = (self.cluster.borrow().view.members.clone(), clock::wall());
         members.iter().map(|it| Entry { number: 0, observed_at: now, event: ClusterEvent::Member(it.into()) }).collect()
     }
 
@@ -267,7 +267,7 @@ impl Notifier {
     async fn deliver(&self, lease: Lease, notification: &Notification) -> bool {
         let (name, started_at, mut backoff) = (&self.sender.settings().name, clock::now().mono, BACKOFF.0);
         loop {
-            let delivery_error = match self.sender.deliver(notification, clock::utc().timestamp()).await {
+            let delivery_error = match self.sender.deliver(notification, clock::wall().as_second()).await {
                 Ok(()) => {
                     self.metrics.record_notification(name, true);
                     info!(notify = name, notice = notification.id, "notification delivered: {}", notification.text);
@@ -314,7 +314,7 @@ impl Notifier {
             && delivered.contains(&failing_marker(task))
             && self.tasks.borrow().tasks.get(task).is_some_and(is_successful)
         {
-            let id = format!("recovery-{task}-{}", entry.observed_at.timestamp_micros());
+            let id = format!("recovery-{task}-{}", entry.observed_at.as_microsecond());
             let subject = Subject::Task { task: task.to_string(), run: None };
             let text = format!("task {task} recovered");
             return Some((Kind::Recovery, id, subject, text, String::new()));
@@ -345,7 +345,7 @@ impl Notifier {
     }
 
     /// Adds the sender and the time to a notification's content.
-    fn address(&self, content: NotificationContent, epoch: u64, time: DateTime<Utc>) -> Notification {
+    fn address(&self, content: NotificationContent, epoch: u64, time: Timestamp) -> Notification {
         let (kind, id, subject, text, detail) = content;
         let (cluster, agent) = (self.cluster_name.clone(), self.cluster.borrow().view.observer.to_string());
         Notification { id, kind, cluster, agent, epoch, timestamp: rfc3339(time), subject, text, detail }
@@ -355,7 +355,7 @@ impl Notifier {
 /// Returns the current state of the tasks as entries. The previous leader may not have reported it, or some entries
 /// were dropped.
 fn task_entries(tasks: &TasksSnapshot, includes_epoch: impl Fn(u64) -> bool) -> Vec<Entry> {
-    let now = clock::utc();
+    let now = clock::wall();
     let mut events = Vec::new();
     for task in tasks.tasks.iter() {
         events.extend(
@@ -391,8 +391,8 @@ fn task_ids(tasks: &TasksSnapshot) -> Vec<String> {
     ids
 }
 
-fn rfc3339(time: DateTime<Utc>) -> String {
-    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+fn rfc3339(time: Timestamp) -> String {
+    format!("{time:.3}")
 }
 
 /// Returns the marker ID that is set while a member was last reported down.
@@ -441,7 +441,7 @@ fn describe(entry: &Entry, epoch: u64, delivered: &DeliveryHistory) -> Option<No
             delivered.contains(&out_of_sync_marker(&event.task)).then(|| {
                 let task = event.task.to_string();
                 let (id, text) = (
-                    format!("in-sync-{task}-{}", entry.observed_at.timestamp_micros()),
+                    format!("in-sync-{task}-{}", entry.observed_at.as_microsecond()),
                     format!("task {task} is in sync again"),
                 );
                 (Kind::InSync, id, Subject::Task { task, run: None }, text, String::new())
@@ -491,7 +491,7 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
         }
         TaskEventKind::Drift(state) => {
             let drift = state.detected.as_ref()?;
-            let id = format!("drift-{task}-{}", drift.since.timestamp_micros());
+            let id = format!("drift-{task}-{}", drift.since.as_microsecond());
             let subject = task_subject(Some(drift.run.to_string()));
             let resources = drift.resources.iter().flat_map(|it| &it.changes);
             let lines = resources.map(|it| format!("{} {}", it.action.as_str(), it.address));
@@ -526,8 +526,8 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             let warning = behind.warning.as_ref()?;
             let services = warning.failed_services.iter().copied().reduce(u64::wrapping_add);
             let services = services.map_or_default(|hash| format!("-{hash:x}"));
-            let id = format!("behind-{task}-{}-{}{services}", warning.reason, warning.since.time().timestamp_micros());
-            let format_time = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
+            let id = format!("behind-{task}-{}-{}{services}", warning.reason, warning.since.time().as_microsecond());
+            let format_time = |time: Timestamp| format!("{time:.0}");
             let reason = next.advice_for(&behind.reason);
             let resume_note =
                 reason.until().map_or_default(|resumes_at| format!(". It resumes at {}", format_time(resumes_at)));
@@ -549,7 +549,7 @@ mod tests {
     use super::*;
 
     fn entry(event: ClusterEvent) -> Entry {
-        Entry { number: 1, observed_at: DateTime::UNIX_EPOCH, event }
+        Entry { number: 1, observed_at: Timestamp::UNIX_EPOCH, event }
     }
 
     #[test]

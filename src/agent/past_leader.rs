@@ -1,6 +1,6 @@
 //! Past leaders, as the API shows them.
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_proto::{Epoch, MemberId};
 
 /// Maximum number of leadership terms that an agent keeps in memory.
@@ -15,9 +15,9 @@ pub struct PastLeader {
     /// claiming a higher one just then.
     pub epoch: Epoch,
     /// When the agent was first seen as the leader.
-    pub started_at: DateTime<Utc>,
+    pub started_at: Timestamp,
     /// When the term ended, or `None` if it is current.
-    pub ended_at: Option<DateTime<Utc>>,
+    pub ended_at: Option<Timestamp>,
     /// Why the agent became the leader, for display.
     pub election_reason: String,
     /// Why the term ended, for display. Empty if the term is current or the reason is unknown.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_core::coordinator::Deployment;
 pub use quorate_core::coordinator::{
     CancellationReport, ChangeError, ChangeResponse, InputsView, Plan, Request, RunMode,
@@ -147,5 +147,5 @@ pub struct LastKnownTasks {
     /// The tasks, read from the local replica.
     pub tasks: TasksSnapshot,
     /// The last moment at which they were known to be current.
-    pub stale_since: DateTime<Utc>,
+    pub stale_since: Timestamp,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
@@ -22,9 +22,9 @@ pub struct ClusterSnapshot {
     /// The verdict on the cluster.
     pub health: Arc<ClusterHealth>,
     /// Since when each member has been in its state, on this agent's wall clock.
-    pub member_state_since: BTreeMap<MemberId, DateTime<Utc>>,
+    pub member_state_since: BTreeMap<MemberId, Timestamp>,
     /// When this agent first saw the current leader.
-    pub leader_since: Option<DateTime<Utc>>,
+    pub leader_since: Option<Timestamp>,
     /// The reason for the last leader change, for display.
     pub leader_reason: String,
     /// The leadership terms that this agent saw since it started, oldest first: the latest [`PAST_LEADERS_MAX`].
@@ -44,12 +44,12 @@ pub(super) struct ClusterHistory {
     index: (u64, Option<u64>),
     health: Arc<ClusterHealth>,
     /// When this process started to observe.
-    started_at: DateTime<Utc>,
+    started_at: Timestamp,
     /// The last time at which a leader was known, or `None` if there was none yet.
-    leader_last_seen: Option<DateTime<Utc>>,
-    states: BTreeMap<MemberId, (MemberState, DateTime<Utc>)>,
+    leader_last_seen: Option<Timestamp>,
+    states: BTreeMap<MemberId, (MemberState, Timestamp)>,
     leader: Option<MemberId>,
-    leader_since: Option<DateTime<Utc>>,
+    leader_since: Option<Timestamp>,
     leader_reason: String,
     /// Oldest first.
     past_leaders: Arc<Vec<PastLeader>>,
@@ -62,7 +62,7 @@ impl ClusterHistory {
         Self {
             index: (0, None),
             health: Arc::default(),
-            started_at: clock::utc(),
+            started_at: clock::wall(),
             leader_last_seen: None,
             states: BTreeMap::new(),
             leader: None,
@@ -75,8 +75,8 @@ impl ClusterHistory {
     }
 
     /// Returns the last time that a leader was known, if ever, and the time that this process started observing.
-    pub(super) fn freshness(&self) -> (Option<DateTime<Utc>>, DateTime<Utc>) {
-        let now = self.leader_since.map(|_| clock::utc());
+    pub(super) fn freshness(&self) -> (Option<Timestamp>, Timestamp) {
+        let now = self.leader_since.map(|_| clock::wall());
         (now.or(self.leader_last_seen), self.started_at)
     }
 
@@ -91,7 +91,7 @@ impl ClusterHistory {
 
     /// Builds a snapshot from a view. `is_leader` means that this agent's lease is valid.
     pub(super) fn snapshot(&mut self, view: &View, is_leader: bool) -> Arc<ClusterSnapshot> {
-        let now = clock::utc();
+        let now = clock::wall();
         if self.index.1 != Some(view.index) {
             self.index = (index_of_now().max(self.index.0 + 1), Some(view.index));
         }
@@ -136,7 +136,7 @@ impl ClusterHistory {
     }
 
     /// Records a new leader and closes the previous term, whose end is best explained at this point.
-    fn start_term(&mut self, leader: &MemberId, view: &View, now: DateTime<Utc>) {
+    fn start_term(&mut self, leader: &MemberId, view: &View, now: Timestamp) {
         let previous = self.past_leaders.last().map(|previous| &previous.leader);
         let end_reason = match previous {
             Some(previous) if previous == leader => "it temporarily lost its lease".to_owned(),
@@ -164,7 +164,7 @@ impl ClusterHistory {
     }
 
     /// Ends the latest leadership term, as far as this agent knows.
-    fn end_term(&mut self, end_reason: String, now: DateTime<Utc>) {
+    fn end_term(&mut self, end_reason: String, now: Timestamp) {
         if let Some(last) = Arc::make_mut(&mut self.past_leaders).last_mut() {
             last.ended_at.get_or_insert(now);
             last.end_reason = end_reason;
@@ -201,7 +201,7 @@ impl ClusterHistory {
 /// Returns the lowest index that a change gets now. Indexes follow the clock, so that they exceed those of earlier
 /// processes and are comparable between agents.
 pub(super) fn index_of_now() -> u64 {
-    u64::try_from(clock::utc().timestamp_millis()).unwrap_or_default()
+    u64::try_from(clock::wall().as_millisecond()).unwrap_or_default()
 }
 
 const LOWEST_ID: &str = "lowest id alive";

@@ -17,7 +17,7 @@ mod zones;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
 use quorate_core::hold::dismiss_command;
 use quorate_core::state::StateSummary;
@@ -50,7 +50,7 @@ pub struct AttentionInputs<'a> {
 }
 
 /// Returns all problems that need attention, most urgent first.
-pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub fn problems(inputs: AttentionInputs<'_>, now: Timestamp) -> Vec<ProblemBody> {
     let AttentionInputs { cluster, tasks, states, definitions } = inputs;
     let mut problems = members::problems(cluster, now);
     problems.extend(zones::problem(cluster, definitions));
@@ -91,7 +91,7 @@ fn with_dismissal(warning: ProblemBody, task: &ClusterTaskBody) -> ProblemBody {
 }
 
 /// Returns the problems that an agent can detect without querying the leader.
-pub(crate) fn local_problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub(crate) fn local_problems(cluster: &Cluster, now: Timestamp) -> Vec<ProblemBody> {
     sort_and_group(members::problems(cluster, now))
 }
 

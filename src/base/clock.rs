@@ -5,10 +5,10 @@ mod zone;
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, Utc};
+use jiff::{Timestamp, ZonedDateTime};
 use quorate_cluster::Now;
 use rustix::time::{ClockId, clock_gettime};
-pub use zone::{LocalZone, local_zone};
+pub use zone::{LocalZone, local_zone, zone};
 
 /// Reads both clocks that the core uses. The monotonic clock is the raw one, because time daemons slew the others by
 /// several percent, which is more than leases tolerate.
@@ -22,13 +22,13 @@ pub fn monotonic() -> Duration {
 }
 
 /// Returns the wall-clock time, for display and cron schedules. The protocol must never use it.
-pub fn wall() -> DateTime<Local> {
-    Local::now()
+pub fn wall() -> Timestamp {
+    Timestamp::now()
 }
 
-/// Returns the wall-clock time in UTC, for timestamps in responses.
-pub fn utc() -> DateTime<Utc> {
-    Utc::now()
+/// Returns the wall-clock time in the local time zone.
+pub fn local() -> ZonedDateTime {
+    wall().to_zoned_datetime(zone().clone())
 }
 
 fn read(clock: ClockId) -> Duration {

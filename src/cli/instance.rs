@@ -1,12 +1,10 @@
 //! `quorate instance show`: explains why tasks have an instance or not.
 
-use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{
     Explanation, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource, StepEffect,
 };
 use quorate_api::endpoints::GET_INSTANCE;
-use quorate_base::clock;
 use quorate_core::rollout::wait::InstanceName;
 
 use super::client::Client;
@@ -18,6 +16,7 @@ use super::status::sync;
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::View;
+use crate::cli::time::LocalTime;
 
 /// The column at which the text after a label starts.
 const INDENT: usize = 8;
@@ -51,10 +50,10 @@ pub(super) fn run(InstanceCommand::Show(args): &InstanceCommand) -> Result<(), F
         return print_stdout(&pretty(&value));
     }
     let explanation: Explanation = client.deserialize(&value["explanation"])?;
-    print_stdout(&render(&name, &explanation, clock::wall().fixed_offset(), View::detect()))
+    print_stdout(&render(&name, &explanation, LocalTime::now(), View::detect()))
 }
 
-fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, view: View) -> String {
+fn render(name: &str, explanation: &Explanation, now: LocalTime, view: View) -> String {
     let Explanation { matches, more_matches, sources, unsearched_tasks, unnamed_changes, hint } = explanation;
     let line = |style, text: &str| view.field("", 0, style, text);
     let mut paragraphs: Vec<String> = matches.iter().map(|found| render_match(found, now, view)).collect();
@@ -112,7 +111,7 @@ fn render(name: &str, explanation: &Explanation, now: DateTime<FixedOffset>, vie
     paragraphs.join("\n")
 }
 
-fn render_match(found: &InstanceMatchBody, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_match(found: &InstanceMatchBody, now: LocalTime, view: View) -> String {
     let part = |prefix: &str, text: &str| if text.is_empty() { String::new() } else { format!("{prefix}{text}") };
     let mut heading = found.id.clone() + &part(" of ", &found.service);
     let mut reasons = String::new();
@@ -126,7 +125,7 @@ fn render_match(found: &InstanceMatchBody, now: DateTime<FixedOffset>, view: Vie
     format!("{}{reasons}\n{}", view.field("", 0, Style::Heading, &heading), render_tasks(&found.tasks, now, view))
 }
 
-fn render_tasks(tasks: &[InstanceTask], now: DateTime<FixedOffset>, view: View) -> String {
+fn render_tasks(tasks: &[InstanceTask], now: LocalTime, view: View) -> String {
     let mut table = Table::new(&["TASK", "HAS IT"]).truncate_last_column_only();
     let mut first_details = Vec::new();
     for task in tasks {
@@ -141,7 +140,7 @@ fn render_tasks(tasks: &[InstanceTask], now: DateTime<FixedOffset>, view: View) 
 }
 
 /// Returns the reasons for a task's state, the most important first.
-fn details(task: &InstanceTask, now: DateTime<FixedOffset>) -> Vec<String> {
+fn details(task: &InstanceTask, now: LocalTime) -> Vec<String> {
     let mut details: Vec<String> = task.excluded.iter().cloned().collect();
     let next = task.next.iter().filter_map(|next| Some((next.cause.as_ref()?, next.advice())));
     let next = next.filter(|(cause, _)| task.obstacles.iter().all(|obstacle| obstacle.name != **cause));

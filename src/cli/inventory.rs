@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{InventoryBody, UnmatchedNameBody};
 use quorate_api::endpoints::{GET_INVENTORY, REFRESH_INVENTORY};
-use quorate_base::clock;
 use serde_json::{Map, Value, json};
 
 use super::address::Address;
@@ -13,6 +12,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, plain};
 use super::time;
 use super::view::View;
+use crate::cli::time::LocalTime;
 
 /// Subcommands of `inventory`.
 #[derive(Debug, Subcommand)]
@@ -51,8 +51,8 @@ pub(super) fn run(command: &InventoryCommand) -> Result<(), Failure> {
 }
 
 fn render(body: &InventoryBody) -> String {
-    let (name, now) = (clean(&body.name), clock::wall().fixed_offset());
-    let mut text = match body.last_answer.as_ref().and_then(|polled_at| time::parse(polled_at, &now)) {
+    let (name, now) = (clean(&body.name), LocalTime::now());
+    let mut text = match body.last_answer.as_ref().and_then(|polled_at| time::parse(polled_at)) {
         Some(polled_at) => {
             let plural = if body.count == 1 { "" } else { "s" };
             format!(

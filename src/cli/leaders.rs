@@ -1,10 +1,8 @@
 //! `quorate leaders`: shows the leadership history.
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::bodies::{Cluster, LeadershipBody};
 use quorate_api::endpoints::GET_CLUSTER;
-use quorate_base::clock;
 use serde_json::json;
 
 use super::address::Address;
@@ -14,6 +12,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::{View, ViewArgs};
+use crate::cli::time::LocalTime;
 
 /// The maximum number of lines per reason.
 const REASON_LINES: usize = 3;
@@ -42,21 +41,20 @@ pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
     }
     let caveat =
         if is_persisted { "" } else { "Showing only the history that this agent has observed since it started:\n\n" };
-    print_stdout(&format!("{caveat}{}", render(&leaders, clock::wall().fixed_offset(), args.view.detect())))
+    print_stdout(&format!("{caveat}{}", render(&leaders, LocalTime::now(), args.view.detect())))
 }
 
 /// Renders the table of leadership terms, which `leaders` lists latest first.
-fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, view: View) -> String {
+fn render(leaders: &[LeadershipBody], now: LocalTime, view: View) -> String {
     if leaders.is_empty() {
         return "No leader has been elected yet\n".to_owned();
     }
-    let parse_time = |text: &str| time::parse(text, &now);
     let time_cell =
-        |text: &str| plain(parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now)));
+        |text: &str| plain(time::parse(text).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now)));
     let mut table = Table::new(&["EPOCH", "LEADER", "FROM", "UNTIL", "LED FOR"]);
     for term in leaders {
-        let end = term.until.as_deref().map_or(Some(now), parse_time);
-        let duration = parse_time(&term.from)
+        let end = term.until.as_deref().map_or(Some(now.timestamp), time::parse);
+        let duration = time::parse(&term.from)
             .zip(end)
             .map_or_else(|| "?".to_owned(), |(from, end)| time::format_duration(end - from));
         table.row(vec![
@@ -90,7 +88,7 @@ mod tests {
             why: reason.to_owned(),
             end: end.to_owned(),
         };
-        let (now, at) = (DateTime::parse_from_rfc3339("2026-11-23T04:03:13Z").unwrap(), "2026-11-23T04:00:01Z");
+        let (now, at) = (LocalTime::sample("2026-11-23T04:03:13Z"), "2026-11-23T04:00:01Z");
         let leaders = [
             duration(7, "cts-02", at, None, "lowest id alive, after cts-01 went down", ""),
             duration(5, "cts-01", "2026-11-22T21:13:00Z", Some(at), "lowest id alive", "it went down"),

@@ -1,10 +1,8 @@
 //! `quorate members`: a table of the members.
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::bodies::{Cluster, ExecutorBody, Executors, Member};
 use quorate_api::endpoints::{GET_CLUSTER, GET_EXECUTORS};
-use quorate_base::clock;
 
 use super::address::Address;
 use super::client::Client;
@@ -15,6 +13,7 @@ use super::table::{Table, cell, plain, yes_no};
 use super::view::{View, ViewArgs};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
+use crate::cli::time::LocalTime;
 
 /// Flags of `members`.
 #[derive(Debug, Args)]
@@ -73,7 +72,7 @@ fn build_report(
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&value),
-        (false, _) => render(&cluster, &executors, clock::wall().fixed_offset(), view),
+        (false, _) => render(&cluster, &executors, LocalTime::now(), view),
     };
     Ok(RenderedReport { text, key, index: cluster.index })
 }
@@ -93,7 +92,7 @@ fn voter_label(member: &Member) -> &'static str {
 }
 
 /// Renders the member table, including each member's load if runs are delegated.
-fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>, view: View) -> String {
+fn render(cluster: &Cluster, executors: &[ExecutorBody], now: LocalTime, view: View) -> String {
     let mut headers = vec!["ID", "STATE", "VOTER", "LEADER", "GOSSIP ADDRESS", "API ADDRESS", "VERSION", "SINCE"];
     if !executors.is_empty() {
         headers.insert(4, "RUNS");
@@ -102,7 +101,7 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
     headers.extend(has_commits.then_some("COMMIT"));
     let mut table = Table::new(&headers);
     for member in &cluster.members {
-        let since = member.state_since.as_deref().and_then(|text| time::parse(text, &now));
+        let since = member.state_since.as_deref().and_then(time::parse);
         let mut row = vec![
             plain(&member.id),
             cell(state_style(&member.state), &member.state),

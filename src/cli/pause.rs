@@ -1,11 +1,9 @@
 //! `quorate pause`, `quorate resume`, and the `-force` flag that lets other commands override a pause.
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::Endpoint;
 use quorate_api::bodies::{PauseBody, PauseStatus, PauseWanted};
 use quorate_api::endpoints::{GET_PAUSE, PAUSE, RESUME};
-use quorate_base::clock;
 use quorate_core::definition::duration;
 use quorate_core::task::ObstacleKind;
 use serde_json::json;
@@ -17,6 +15,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::status::sync;
 use super::table::WIDTH;
 use super::time;
+use crate::cli::time::LocalTime;
 
 /// Flags of `pause`.
 #[derive(Debug, Args)]
@@ -63,7 +62,7 @@ impl Force {
     pub(super) fn run_must_wait(&self, client: &Client) -> Result<bool, Failure> {
         let fetch_pause = || client.fetch::<PauseStatus>(GET_PAUSE).ok()?.pause;
         let Some(pause) = (!self.force).then(fetch_pause).flatten() else { return Ok(false) };
-        let pause = clean(&describe(&pause, clock::wall().fixed_offset()));
+        let pause = clean(&describe(&pause, LocalTime::now()));
         print_stdout(&format!(
             "==> The cluster is paused {pause}\n    The task will run when the cluster is resumed.\n\n"
         ))?;
@@ -80,7 +79,7 @@ impl Force {
         let Some(window) = find(&[ObstacleKind::Window, ObstacleKind::Paused]) else { return String::new() };
         let lines = std::iter::once(window).chain(find(&[ObstacleKind::Held])).flat_map(|obstacle| {
             let head = format!("The run is waiting ({})", obstacle.name);
-            sync::format_advice(&head, &task.advice_for(obstacle), WIDTH - 4, clock::wall().fixed_offset())
+            sync::format_advice(&head, &task.advice_for(obstacle), WIDTH - 4, LocalTime::now())
         });
         format!("    {}\n", lines.collect::<Vec<_>>().join("\n    "))
     }
@@ -94,10 +93,12 @@ fn parse_duration(text: &str) -> Result<String, String> {
 }
 
 /// Describes a pause: who set it, its start and end times, and the reason.
-pub(super) fn describe(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
-    let since = time::parse(&pause.since, &now).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now));
-    let until = match pause.until.as_deref().and_then(|until| time::parse(until, &now)) {
-        Some(until) => format!("{} ({} left)", time::format_time(until, now), time::format_duration(until - now)),
+pub(super) fn describe(pause: &PauseBody, now: LocalTime) -> String {
+    let since = time::parse(&pause.since).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now));
+    let until = match pause.until.as_deref().and_then(time::parse) {
+        Some(until) => {
+            format!("{} ({} left)", time::format_time(until, now), time::format_duration(until - now.timestamp))
+        }
         None => "`quorate resume`".to_owned(),
     };
     let colon = if pause.reason.is_empty() { "" } else { ": " };
@@ -113,7 +114,7 @@ pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let PauseStatus { pause, running, .. } = client.deserialize(&value)?;
-    let pause = pause.map_or_default(|pause| clean(&describe(&pause, clock::wall().fixed_offset())));
+    let pause = pause.map_or_default(|pause| clean(&describe(&pause, LocalTime::now())));
     let active_runs = if running.is_empty() {
         "No run is active.".to_owned()
     } else {

@@ -2,7 +2,6 @@
 
 mod period;
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::bodies::{CauseBody, RunBody, Runs};
 use quorate_api::endpoints::GET_RUNS;
@@ -19,6 +18,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::View;
+use crate::cli::time::LocalTime;
 
 /// The maximum number of lines for a run's error in a pipe.
 const ERROR_LINES: usize = 2;
@@ -48,8 +48,7 @@ pub(super) struct RunsArgs {
 }
 
 pub(super) fn run(args: &RunsArgs) -> Result<(), Failure> {
-    let now = clock::wall();
-    let [since, until] = period::resolve(args.since, args.until, &now).map(|time| time.map(|time| time.to_rfc3339()));
+    let [since, until] = period::resolve(args.since, args.until, &clock::local());
     let endpoint = GET_RUNS.with("limit", args.limit).with_optional("task", args.task.as_ref());
     let endpoint = endpoint.with_optional("since", since).with_optional("until", until);
     let client = Client::new(&args.list.address)?;
@@ -66,7 +65,7 @@ pub(super) fn run(args: &RunsArgs) -> Result<(), Failure> {
     if args.list.json {
         return print_stdout(&pretty(&value));
     }
-    let now = now.fixed_offset();
+    let now = LocalTime::now();
     let view = View::detect();
     let table =
         if body.runs.is_empty() { "No stored run matches.\n".to_owned() } else { render(&body.runs, now, view) };
@@ -74,7 +73,7 @@ pub(super) fn run(args: &RunsArgs) -> Result<(), Failure> {
     print_stdout(&format!("{table}{}{notes}", if notes.is_empty() { "" } else { "\n" }))
 }
 
-fn render(runs: &[RunBody], now: DateTime<FixedOffset>, view: View) -> String {
+fn render(runs: &[RunBody], now: LocalTime, view: View) -> String {
     let mut table = Table::new(&["STARTED", "TASK", "RUN", "TRIGGER", "OUTCOME"]).truncate_last_column_only();
     let mut error_above = None;
     for run in runs {
@@ -137,7 +136,7 @@ fn changes(run: &RunBody) -> String {
 }
 
 /// Says why the list may not show everything that happened.
-fn notes(body: &Runs, args: &RunsArgs, now: DateTime<FixedOffset>) -> Vec<String> {
+fn notes(body: &Runs, args: &RunsArgs, now: LocalTime) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(since) = &body.stale_since {
         let since = time::display(since, now);

@@ -4,11 +4,10 @@ mod rename;
 
 use std::path::{Path, PathBuf};
 
-use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use quorate_api::bodies::{States, TaskState};
 use quorate_api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STATES, PUSH_STATE, RESTORE_STATE};
-use quorate_base::clock;
 use quorate_base::text_file::ReadError;
 use quorate_core::state::holds::size_warning;
 use quorate_core::state::{CONTENT_MAX, StateSummary, UnsavedStateSummary, VersionSummary};
@@ -21,6 +20,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_by
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::{View, ViewArgs};
+use crate::cli::time::LocalTime;
 
 /// The maximum number of lines in an unsaved-state note. The note contains a command, which must not be truncated.
 const NOTE_LINES_MAX: usize = 8;
@@ -155,7 +155,7 @@ fn list(StateListArgs { list: args, view }: &StateListArgs) -> Result<(), Failur
         return print_stdout(&pretty(&value));
     }
     let states: States = client.deserialize(&value)?;
-    print_stdout(&render_list(&states.states, clock::wall().fixed_offset(), view.detect()))
+    print_stdout(&render_list(&states.states, LocalTime::now(), view.detect()))
 }
 
 fn history(args: &HistoryArgs) -> Result<(), Failure> {
@@ -169,7 +169,7 @@ fn history(args: &HistoryArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&render_history(&state, clock::wall().fixed_offset(), args.view.detect()))
+    print_stdout(&render_history(&state, LocalTime::now(), args.view.detect()))
 }
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
@@ -234,7 +234,7 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     ))
 }
 
-fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, view: View) -> String {
+fn render_list(states: &[StateSummary], now: LocalTime, view: View) -> String {
     if states.is_empty() {
         return "the cluster stores no state yet\n".to_owned();
     }
@@ -271,7 +271,7 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, view: View) 
     table.render(view)
 }
 
-fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_history(state: &StateSummary, now: LocalTime, view: View) -> String {
     if state.versions.is_empty() && state.errored.is_empty() {
         return format!("the cluster has no state for '{}'\n", clean(&state.task));
     }
@@ -338,9 +338,9 @@ fn format_author(version: &VersionSummary, view: View) -> String {
     }
 }
 
-fn format_timestamp(ms: u64, now: DateTime<FixedOffset>) -> String {
-    let timestamp = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
-    timestamp.map_or_else(|| "-".to_owned(), |timestamp| time::format_time(timestamp.with_timezone(now.offset()), now))
+fn format_timestamp(ms: u64, now: LocalTime) -> String {
+    let timestamp = i64::try_from(ms).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
+    timestamp.map_or_else(|| "-".to_owned(), |timestamp| time::format_time(timestamp, now))
 }
 
 /// Formats a byte count in human-readable units.

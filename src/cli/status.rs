@@ -16,10 +16,8 @@ pub(super) mod tasks;
 #[cfg(test)]
 mod tests;
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::bodies::{AccessBody, Cluster, ExecutorBody, WitnessBody};
-use quorate_base::clock;
 use quorate_core::access::AnonymousPolicy;
 use serde_json::Value;
 
@@ -34,6 +32,7 @@ use super::table::{Cell, Table, cell, plain, yes_no};
 use super::time;
 use super::view::{View, ViewArgs};
 use super::watch::{RenderedReport, watch};
+use crate::cli::time::LocalTime;
 
 /// The width of the label column.
 const INDENT: usize = 9;
@@ -68,9 +67,7 @@ fn fetch(client: &Client, args: &StatusArgs, index: Option<u64>) -> Result<Rende
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&report.json),
-        (false, _) => {
-            layout::render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), view)
-        }
+        (false, _) => layout::render(&report.cluster, report.tasks.as_ref(), &report.problems, LocalTime::now(), view),
     };
     Ok(RenderedReport { text, key, index: report.cluster.index })
 }
@@ -198,14 +195,14 @@ pub(super) fn load_cell(executor: Option<&ExecutorBody>) -> Cell {
     }
 }
 
-fn member_table(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>) -> Table {
+fn member_table(cluster: &Cluster, executors: &[ExecutorBody], now: LocalTime) -> Table {
     let mut headers = vec!["MEMBER", "STATE", "FOR", "VOTER", "API ADDRESS", "VERSION", ""];
     if !executors.is_empty() {
         headers.insert(4, "RUNS");
     }
     let mut table = Table::new(&headers);
     for member in &cluster.members {
-        let since = member.state_since.as_deref().and_then(|text| time::parse(text, &now));
+        let since = member.state_since.as_deref().and_then(time::parse);
         let role = match (member.leader, member.is_witness(), member.id == cluster.observed_by) {
             (true, _, true) => "leader, this agent",
             (true, _, false) => "leader",
@@ -217,7 +214,7 @@ fn member_table(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<Fix
         let mut row = vec![
             plain(&member.id),
             cell(state_style(&member.state), &member.state),
-            plain(since.map_or_else(|| "-".to_owned(), |at| time::format_duration(now - at))),
+            plain(since.map_or_else(|| "-".to_owned(), |at| time::format_duration(now.timestamp - at))),
             plain(yes_no(member.voter)),
             plain(&member.api_address),
             plain(&member.version),

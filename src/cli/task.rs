@@ -27,11 +27,9 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{ActivityState, ClusterTaskBody, ClusterTasksBody, PlanBody, RunBody, Runs, TaskChange};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS, GET_TASK};
-use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::task::report::{EVENTS_SHOWN, RunResult};
 use quorate_report::error_summary;
@@ -50,6 +48,7 @@ use super::status::{format_end_time, format_run_duration, holds};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::{View, ViewArgs};
+use crate::cli::time::LocalTime;
 
 /// The width of the label column in `task show`.
 const INDENT: usize = 11;
@@ -199,7 +198,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         }
         return print_stdout(&pretty(&task));
     }
-    let (now, view) = (clock::wall().fixed_offset(), args.view.detect_single_layout());
+    let (now, view) = (LocalTime::now(), args.view.detect_single_layout());
     let runs =
         client.fetch::<Runs>(GET_RUNS.with("limit", EVENTS_SHOWN).with("task", name)).map_or_default(|body| body.runs);
     let work_label = fetch_work_label(&client, name);
@@ -224,7 +223,7 @@ fn task_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 }
 
 /// Renders a banner if the data is stale or the cluster is paused.
-fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>, view: View) -> String {
+fn banner(tasks: &ClusterTasksBody, now: LocalTime, view: View) -> String {
     let pause =
         tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::describe(pause, now)));
     let lines = stale::describe_age(tasks, "no leader is reachable", now)
@@ -237,13 +236,7 @@ fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>, view: View) -> S
 }
 
 /// Renders `task show`. `runs` has the details of the latest runs.
-fn render_task(
-    task: &ClusterTaskBody,
-    work_label: &str,
-    runs: &[RunBody],
-    now: DateTime<FixedOffset>,
-    view: View,
-) -> String {
+fn render_task(task: &ClusterTaskBody, work_label: &str, runs: &[RunBody], now: LocalTime, view: View) -> String {
     let row = Digest::with_all_obstacles(task, now);
     let mut text = render_headline(&row, view);
     text.push_str(&render_fields(task, work_label, now, view));
@@ -269,10 +262,10 @@ fn render_headline(row: &Digest<'_>, view: View) -> String {
 }
 
 /// Renders the task's settings, revision and warnings.
-fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_fields(task: &ClusterTaskBody, work_label: &str, now: LocalTime, view: View) -> String {
     let mut text = String::new();
-    let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
-    let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
+    let next_run = task.next_run.as_deref().and_then(time::parse);
+    let next_retry = task.next_retry.as_deref().and_then(time::parse);
     let schedule = task.schedule.clone().map(|it| Upcoming {
         cron: it.cron,
         timezone: it.timezone,
@@ -280,8 +273,7 @@ fn render_fields(task: &ClusterTaskBody, work_label: &str, now: DateTime<FixedOf
         next: it.next,
         warnings: it.warnings,
     });
-    let display_time =
-        |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
+    let display_time = |text: &str| time::parse(text).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
     for (name, value) in [
         (work_label, task.source.clone()),
         (
@@ -357,7 +349,7 @@ fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: 
         runs.row(vec![
             plain(&run.id),
             plain(format_end_time(run, now)),
-            plain(format_run_duration(run, now)),
+            plain(format_run_duration(run)),
             plain(&run.trigger),
             plain(run.epoch.to_string()),
             if is_repeated && !row.is_output_hidden() { outcome.with_remark("error above") } else { outcome },
@@ -419,7 +411,7 @@ fn plan_line(plan: &PlanBody) -> String {
 }
 
 /// Renders when a repeat last printed anything, and the command that shows its output.
-fn render_repeat_output(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View) -> String {
+fn render_repeat_output(task: &ClusterTaskBody, now: LocalTime, view: View) -> String {
     let Some(output) = task.drift.as_ref().and_then(|drift| drift.last_output.as_ref()) else { return String::new() };
     let text = format!("a repeat last printed output at {}. To see it, run:", time::display(&output.end_time, now));
     let command = clean(&format!("quorate task logs -run {} {}", output.run, task.name));
@@ -427,9 +419,9 @@ fn render_repeat_output(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view
 }
 
 /// Describes the last change to a task: what it was, who made it and when.
-fn last_change_line(change: &TaskChange, now: DateTime<FixedOffset>) -> String {
-    let changed_at = time::parse(&change.at, &now)
-        .map_or_else(|| change.at.clone(), |changed_at| time::format_time(changed_at, now));
+fn last_change_line(change: &TaskChange, now: LocalTime) -> String {
+    let changed_at =
+        time::parse(&change.at).map_or_else(|| change.at.clone(), |changed_at| time::format_time(changed_at, now));
     format!("{} by {}, {changed_at}", change.what, change.by)
 }
 
@@ -587,7 +579,7 @@ To see the output of db: quorate task logs db
     fn a_stale_response_does_not_imply_that_there_is_no_leader() {
         let since = "2026-11-23T04:02:00Z";
         let tasks = ClusterTasksBody { stale_since: Some(since.to_owned()), ..sample_tasks() };
-        let text = banner(&tasks, DateTime::parse_from_rfc3339(since).unwrap(), View::PIPED);
+        let text = banner(&tasks, LocalTime::sample(since), View::PIPED);
         assert!(text.contains("no leader is reachable"), "{text}");
     }
 }

@@ -5,13 +5,11 @@
 
 use std::path::PathBuf;
 
-use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use quorate_api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
 use quorate_api::endpoints::{
     BOOTSTRAP_TOKEN, CREATE_TOKEN, GET_OWN_TOKEN, GET_TOKEN, GET_TOKENS, REVOKE_TOKEN, ROTATE_TOKEN,
 };
-use quorate_base::clock;
 use quorate_config::Overrides;
 use quorate_core::access::{AnonymousPolicy, Role};
 use serde_json::{Value, json};
@@ -27,6 +25,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::view::View;
+use crate::cli::time::LocalTime;
 
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
@@ -232,12 +231,12 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let tokens: Tokens = client.deserialize(&value)?;
-    print_stdout(&render_list(&tokens.tokens, clock::wall().fixed_offset(), View::detect()))
+    print_stdout(&render_list(&tokens.tokens, LocalTime::now(), View::detect()))
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let now = clock::wall().fixed_offset();
+    let now = LocalTime::now();
     let Some(accessor) = &args.accessor else {
         let value = client.call(GET_OWN_TOKEN).map_err(|error| request_failure("show your own permissions", &error))?;
         let caller: TokenSelf = client.deserialize(&value)?;
@@ -262,18 +261,18 @@ fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn format_timestamp(text: Option<&String>, fallback: &str, now: DateTime<FixedOffset>) -> String {
-    let timestamp = text.and_then(|text| time::parse(text, &now));
+fn format_timestamp(text: Option<&String>, fallback: &str, now: LocalTime) -> String {
+    let timestamp = text.and_then(|text| time::parse(text));
     timestamp.map_or_else(|| fallback.to_owned(), |timestamp| time::format_time(timestamp, now))
 }
 
 /// Formats the last-used time, which is tracked to the hour.
-fn format_last_used(text: Option<&String>, now: DateTime<FixedOffset>) -> String {
-    let timestamp = text.and_then(|text| time::parse(text, &now));
-    timestamp.map_or_else(|| "never".to_owned(), |timestamp| timestamp.format("%Y-%m-%d %Hh").to_string())
+fn format_last_used(text: Option<&String>, now: LocalTime) -> String {
+    let timestamp = text.and_then(|text| time::parse(text));
+    timestamp.map_or_else(|| "never".to_owned(), |timestamp| now.civil(timestamp).strftime("%Y-%m-%d %Hh").to_string())
 }
 
-fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, view: View) -> String {
+fn render_list(tokens: &[TokenBody], now: LocalTime, view: View) -> String {
     if tokens.is_empty() {
         return "there are no tokens: `quorate token bootstrap` on an agent's host creates the first one\n".to_owned();
     }
@@ -297,7 +296,7 @@ fn render_fields(pairs: &[(&str, String)]) -> String {
     lines.concat()
 }
 
-fn render(token: &TokenBody, now: DateTime<FixedOffset>) -> String {
+fn render(token: &TokenBody, now: LocalTime) -> String {
     render_fields(&[
         ("accessor", token.accessor.clone()),
         ("description", token.description.clone()),

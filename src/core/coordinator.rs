@@ -516,7 +516,7 @@ impl Coordinator {
         self.state.time = time;
         if self.leadership.accepts_changes(&self.state) {
             definitions::retries::advance(&mut self.state);
-            self.state.registry.expire_absences(time.wall.timestamp());
+            self.state.registry.expire_absences(time.wall.as_second());
         }
     }
 
@@ -626,7 +626,7 @@ impl Coordinator {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;
                     }
-                    start.tick = state.tasks.view().scheduled_time(start.run);
+                    start.tick = state.tasks.view().scheduled_time(start.run, state.time.zone);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     applied::record_start(&start, state);
                     callers::record_preview(&start, state);

@@ -70,19 +70,18 @@ pub mod bytes {
 
 /// Stores a time as Unix microseconds, with `#[serde(with = "extensible::time")]`.
 pub mod time {
-    use chrono::{DateTime, Local, TimeZone};
+    use jiff::Timestamp;
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 
     /// Serializes a time as Unix microseconds.
-    pub fn serialize<S: Serializer>(time: &DateTime<Local>, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_i64(time.timestamp_micros())
+    pub fn serialize<S: Serializer>(time: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i64(time.as_microsecond())
     }
 
     /// Deserializes a time from Unix microseconds.
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DateTime<Local>, D::Error> {
-        let time = Local.timestamp_micros(i64::deserialize(deserializer)?).single();
-        time.ok_or_else(|| D::Error::custom("time out of range"))
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Timestamp, D::Error> {
+        Timestamp::from_microsecond(i64::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

@@ -19,6 +19,7 @@
 //! | [`records`], [`extensible`] | the schema of each register; preserving the fields of later releases |
 //! | [`commit`] | all access to the registers: when a write is proposed and when a read is served |
 //! | [`restore`] | what a snapshot contains, and how a restore transforms it |
+//! | [`time`] | parsing and formatting of wall-clock times |
 //! | [`rules`] | the rules that the simulator can disable |
 
 pub mod access;
@@ -44,6 +45,7 @@ pub mod rollout;
 pub mod rules;
 pub mod state;
 pub mod task;
+pub mod time;
 pub mod workspace;
 
 pub use quorate_cluster as cluster;

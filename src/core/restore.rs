@@ -147,7 +147,7 @@ impl RestoreBuilder {
 
     /// Returns the registers to stage after the snapshot's. The restored cluster starts in `epoch` with `pause` active.
     pub fn extra_entries(&mut self, pause: &Pause, epoch: Epoch) -> Vec<Entry> {
-        let (at, holds) = (pause.since().timestamp(), Some(std::mem::take(&mut self.holds)));
+        let (at, holds) = (pause.since().as_second(), Some(std::mem::take(&mut self.holds)));
         let restore_point = RestorePoint { at, epoch, holds, unknown: UnknownFields::default() };
         let unsaved = std::mem::take(&mut self.unsaved_states).into_iter();
         let indexes = unsaved.filter_map(|(task, unsaved)| with_unsaved(&task, None, unsaved));
@@ -261,7 +261,7 @@ mod tests {
         let restored = selection.select(&snapshot_epoch.key, snapshot_epoch.value.unwrap());
         assert_eq!(StateIndex::decode(restored.as_deref()).unwrap(), StateIndex { latest_version: 4, ..own.clone() });
         let added = selection
-            .extra_entries(&Pause::new(String::new(), String::new(), chrono::DateTime::UNIX_EPOCH, None), Epoch(NOW));
+            .extra_entries(&Pause::new(String::new(), String::new(), jiff::Timestamp::UNIX_EPOCH, None), Epoch(NOW));
         assert_eq!((&added[0], added.len()), (&own.entry("b").unwrap(), 3));
     }
 

@@ -95,7 +95,7 @@ pub fn start(
         {
             let started_at = clock::now().mono;
             if job.joins_cluster() {
-                store.record_join(clock::utc().timestamp_millis());
+                store.record_join(clock::wall().as_millisecond());
             }
             let (is_probe, mut has_fault) = (matches!(job, Job::Probe(_)), false);
             let result = loop {

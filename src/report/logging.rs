@@ -4,6 +4,7 @@
 
 use std::io::{self, Write};
 
+use quorate_base::clock;
 use quorate_base::journal::{self, Priority};
 use quorate_base::plain_text;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
@@ -11,7 +12,6 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
-use tracing_subscriber::fmt::time::ChronoLocal;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt, registry};
@@ -86,7 +86,8 @@ pub enum LogFormat {
 pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let (writer, guard) = non_blocking_writer("log", io::stderr());
     let mut guards = vec![guard];
-    let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
+    let timer: fn(&mut fmt::format::Writer<'_>) -> std::fmt::Result =
+        |out| write!(out, "{}", clock::local().strftime("%Y-%m-%dT%H:%M:%S%.3f%z"));
     let base = fmt::layer().with_writer(Stderr { queue: writer, priority: Priority::Info }).with_timer(timer);
     let stderr_layer = match settings.format {
         LogFormat::Json => base.json().flatten_event(true).boxed(),

@@ -12,10 +12,10 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_base::clock;
 use quorate_base::journal::Priority;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::{Format, FormatFields, Full, Writer};
-use tracing_subscriber::fmt::time::{ChronoLocal, FormatTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::registry::LookupSpan;
 
@@ -43,7 +43,6 @@ pub struct Syslog {
 pub(super) struct Message {
     facility: u8,
     name: String,
-    timer: ChronoLocal,
     text: Format<Full, ()>,
 }
 
@@ -52,7 +51,6 @@ impl Message {
         Self {
             facility: settings.facility,
             name: settings.name.clone(),
-            timer: ChronoLocal::new("%b %e %H:%M:%S".to_owned()),
             text: Format::default().without_time().with_target(false).with_level(false).with_ansi(false),
         }
     }
@@ -65,8 +63,7 @@ where
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let level = *event.metadata().level();
-        write!(out, "<{}>", priority(self.facility, level))?;
-        self.timer.format_time(&mut out)?;
+        write!(out, "<{}>{}", priority(self.facility, level), clock::local().strftime("%b %e %H:%M:%S"))?;
         write!(out, " {}[{}]: [{level}] ", self.name, std::process::id())?;
         self.text.format_event(context, out, event)
     }

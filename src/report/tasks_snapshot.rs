@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 pub use quorate_core::coordinator::ExecutorView;
 use quorate_core::definition::{SourceId, TaskSpec};
 use quorate_core::hold::Hold;
@@ -75,5 +75,5 @@ pub struct SourceFault {
     /// The datacenters that the queries name.
     pub datacenters: Vec<String>,
     /// The time of the first failure.
-    pub since: DateTime<Utc>,
+    pub since: Timestamp,
 }

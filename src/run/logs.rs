@@ -17,7 +17,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat};
 use quorate_base::clock;
 use quorate_core::task::{LogLimits as Bounds, RunId, TaskName};
 use quorate_proto::Epoch;
@@ -136,7 +135,7 @@ impl LiveLog {
     fn has_process_output(&self) -> bool {
         let is_message = |line: &str| {
             let timestamp = line.strip_prefix(MESSAGE_PREFIX).and_then(|rest| rest.split(' ').next());
-            timestamp.is_some_and(|text| DateTime::parse_from_rfc3339(text).is_ok())
+            timestamp.and_then(quorate_core::time::parse).is_some()
         };
         self.read(0, MESSAGE_BYTES_MAX)
             .is_some_and(|(chunk, _)| chunk.text.lines().any(|line| !line.trim().is_empty() && !is_message(line)))
@@ -153,7 +152,7 @@ impl LiveLog {
 
 /// Formats an agent message as a log line.
 fn format_message(message: &str, at_line_start: bool) -> String {
-    let timestamp = clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true);
+    let timestamp = format!("{:.3}", clock::wall());
     format!("{}{MESSAGE_PREFIX}{timestamp} {message}\n", if at_line_start { "" } else { "\n" })
 }
 
@@ -260,7 +259,7 @@ impl Logs {
             warn!(task = live_log.task.as_str(), %run, "run log not stored: {QUEUED_JOBS_MAX} other logs are queued for writing");
             return;
         }
-        let timestamp = clock::utc().timestamp();
+        let timestamp = clock::wall().as_second();
         live_log.state().pending_jobs += 1;
         // The writer only stops on agent shutdown.
         drop(jobs.send(Job::Store { epoch, live_log, timestamp, has_exited: true }));
@@ -323,7 +322,7 @@ impl Logs {
 
     /// Closes the log of a previous leader's run by appending a final message to the stored part.
     pub fn close_interrupted(&self, epoch: Epoch, task: &TaskName, run: RunId, message: &str) {
-        let timestamp = clock::utc().timestamp();
+        let timestamp = clock::wall().as_second();
         self.enqueue(Job::CloseInterrupted { epoch, task: task.clone(), run, message: message.to_owned(), timestamp });
     }
 

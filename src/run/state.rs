@@ -367,7 +367,7 @@ fn not_leader_response() -> StateResponse {
 
 /// Returns the Unix time in milliseconds, for display.
 pub fn now_ms() -> u64 {
-    u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0)
+    u64::try_from(clock::wall().as_millisecond()).unwrap_or(0)
 }
 
 /// The credentials of this agent's runs. Shared by the runner and the listener that serves their requests.

@@ -83,8 +83,7 @@ struct ClockPair {
 
 impl ClockPair {
     fn now() -> Self {
-        let unix = clock::utc().timestamp_nanos_opt().unwrap_or_default();
-        Self { mono: clock::now().mono, unix: unix.into() }
+        Self { mono: clock::now().mono, unix: clock::wall().as_nanosecond() }
     }
 
     fn to_unix_nanos(self, mono_time: Duration) -> u64 {

@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use jiff::Timestamp;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
@@ -71,7 +71,7 @@ pub struct Listing {
     /// The last valid list.
     pub list: Arc<InstanceList>,
     /// When the list arrived, or `None` if this agent has not received one.
-    pub received_at: Option<DateTime<Utc>>,
+    pub received_at: Option<Timestamp>,
     /// The error, if the last poll failed.
     pub fault: Option<Failure>,
     /// Warnings about the list and the watch.
@@ -95,7 +95,7 @@ pub struct Inventory {
 struct State {
     polls: PollState,
     lister: Arc<dyn Lister>,
-    received_at: Option<DateTime<Utc>>,
+    received_at: Option<Timestamp>,
     /// The watch of the last poll runs until this is dropped.
     watch: Option<DropGuard>,
     /// The instances' health as last known to the previous leader, collected from all queries before the first one is
@@ -217,7 +217,7 @@ impl Inventory {
         let mut state = self.state();
         match result {
             Ok(PollResult { list, watch }) => {
-                state.received_at = Some(clock::utc());
+                state.received_at = Some(clock::wall());
                 if state.polls.is_watched() {
                     self.publish_pods(&list);
                 }
@@ -253,7 +253,7 @@ impl Inventory {
                 }
                 match result {
                     Ok(list) => {
-                        state.received_at = Some(clock::utc());
+                        state.received_at = Some(clock::wall());
                         this.publish_pods(&list);
                         this.publish(state.polls.handle_change(list, this.now()));
                     }

@@ -1,6 +1,7 @@
 //! Parses Terraform's state lock errors for a configured backend, and tells the operator how to release the lock.
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
+use jiff::fmt::strtime::BrokenDownTime;
 use quorate_core::state::shell_quote;
 use quorate_core::workspace::usage::LockAdvice;
 
@@ -29,7 +30,7 @@ pub struct Lock {
     /// The lock ID to pass to `force-unlock`.
     pub id: String,
     /// The holder (`user@host`) and the lock's creation time, if Terraform reports them.
-    pub holder: Option<(String, DateTime<Utc>)>,
+    pub holder: Option<(String, Timestamp)>,
 }
 
 impl LockError {
@@ -54,11 +55,11 @@ impl LockError {
             "http" => valid_field(message.split_once("already locked: ID=")?.1.split(' ').next()?)?,
             _ => field("ID:")?,
         };
-        let created_at = field("Created:").and_then(|text| DateTime::parse_and_remainder(text, "%F %T%.f %z").ok());
+        // Go prints the zone's name after the offset.
+        let parse = |text: &str| BrokenDownTime::parse_prefix("%F %T%.f %z", text).ok()?.0.to_timestamp().ok();
+        let created_at = field("Created:").and_then(parse);
         let holder = match (field("Who:"), created_at) {
-            (Some(owner), Some((created_at, _))) if field("ID:") == Some(id) => {
-                Some((owner.to_owned(), created_at.to_utc()))
-            }
+            (Some(owner), Some(created_at)) if field("ID:") == Some(id) => Some((owner.to_owned(), created_at)),
             _ => None,
         };
         let lock = Lock { id: id.to_owned(), holder };
@@ -100,7 +101,7 @@ impl Lock {
     fn describe(&self) -> String {
         let holder = match &self.holder {
             Some((owner, created_at)) => {
-                format!("{owner} since {}", created_at.to_rfc3339_opts(SecondsFormat::Secs, true))
+                format!("{owner} since {created_at:.0}")
             }
             None => "an unknown holder".to_owned(),
         };

@@ -120,8 +120,8 @@ impl Record {
 
 /// Whether a tick is near the real time. An agent whose clock is set back repeats old ticks, as it should.
 fn is_near_real_time(tick: &str) -> bool {
-    let tick = chrono::DateTime::parse_from_rfc3339(tick).expect("a time in RFC 3339");
-    (chrono::Utc::now() - tick.to_utc()).num_seconds().abs() < 60
+    let tick = tick.parse::<jiff::Timestamp>().expect("a time in RFC 3339");
+    (jiff::Timestamp::now() - tick).as_secs().abs() < 60
 }
 
 #[derive(Debug, Clone)]

@@ -50,7 +50,7 @@ impl Gaps {
             let gap = now.saturating_duration_since(from);
             self.longest = self.longest.max(gap);
             if leader.is_some() && gap > LOG_THRESHOLD {
-                println!("chaos: no leader for {gap:.1?}, until {}", chrono::Utc::now().format("%T%.3fZ"));
+                println!("chaos: no leader for {gap:.1?}, until {}", jiff::Timestamp::now().strftime("%T%.3fZ"));
             }
         }
         if let Some(leader) = leader {

@@ -112,7 +112,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         failures.extend(check_agents_rejoined(&site, &mut leaderless_rounds));
         // The report fails the run. This line shows which faults caused the finding.
         for finding in clients.findings(findings) {
-            println!("chaos: WRONG ANSWER before {}: {finding}", chrono::Utc::now().format("%T"));
+            println!("chaos: WRONG ANSWER before {}: {finding}", jiff::Timestamp::now().strftime("%T"));
             findings += 1;
         }
         let connected =

@@ -79,7 +79,7 @@ fn tells_what_it_knew(site: &Site, number: usize) {
     let answer = site[number].get("/v1/status/tasks?include=events").unwrap();
     assert_eq!(answer.status, 200, "{}", answer.body);
     let since = answer.stale_since.clone().expect("a header that says since when");
-    assert!(chrono::DateTime::parse_from_rfc3339(&since).is_ok(), "{since}");
+    assert!(since.parse::<jiff::Timestamp>().is_ok(), "{since}");
     let tasks = answer.json::<Value>();
     assert_eq!((&tasks["one"]["status"], &tasks["one"]["events"][0]["success"]), (&json!("successful"), &json!(true)));
     let counts = site[number].get("/v1/status").unwrap();
@@ -106,7 +106,7 @@ fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
     eventually("the second run is told", || site[0].events("one").len() == 2);
     site[0].kill();
     site.wait_view(2, "nobody leads", |view| view.leader.is_none() && view.reason.contains("no quorum"));
-    let now = chrono::Utc::now();
+    let now = jiff::Timestamp::now();
     tells_what_it_knew(&site, 2);
     let tasks = site[2].get("/v1/cluster/tasks").unwrap().json::<Value>();
     assert!(tasks["tasks"][1]["activity"]["why"].as_str().unwrap().starts_with("there is no leader"), "{tasks}");
@@ -115,7 +115,7 @@ fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
     site.start(2);
     tells_what_it_knew(&site, 2);
     let since = site[2].get("/v1/status").unwrap().stale_since.unwrap();
-    assert!(chrono::DateTime::parse_from_rfc3339(&since).unwrap() <= now, "{since}");
+    assert!(since.parse::<jiff::Timestamp>().unwrap() <= now, "{since}");
     // With a leader, the response is not marked as stale.
     site.start(1);
     // a3 has waited long enough to claim leadership too.

@@ -1,6 +1,6 @@
 //! Condition `schedule`.
 
-use chrono::{DateTime, Timelike as _};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use test_support::{Consul, until};
 
@@ -51,8 +51,8 @@ fn wait_ticks(agent: &CtsAgent<'_>, task: &str, count: usize) {
     until("the next tick", || checkpoint.events().len() >= count);
 }
 
-fn second(event: &Value) -> u32 {
-    DateTime::parse_from_rfc3339(event["start_time"].as_str().unwrap()).unwrap().second()
+fn second(event: &Value) -> u64 {
+    event["start_time"].as_str().unwrap().parse::<Timestamp>().unwrap().as_second().unsigned_abs() % 60
 }
 
 #[test]

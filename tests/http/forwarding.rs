@@ -132,7 +132,7 @@ fn a_cancel_carries_its_requester_and_origin() {
             assert!(caller.address.starts_with("127.0.0.1:"), "{caller:?}");
             let report = CancellationReport {
                 run: RunId::from_u128(9),
-                start_time: at("2026-11-23T04:00:00Z").into(),
+                start_time: at("2026-11-23T04:00:00Z"),
                 trigger: "schedule".to_owned(),
                 cancelled_by: format!("cancelled by {caller}"),
                 grace_period: Some(Duration::ZERO),
@@ -174,7 +174,7 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
     };
     let report = CancellationReport {
         run: RunId::from_u128(9),
-        start_time: at("2026-11-23T04:00:00Z").into(),
+        start_time: at("2026-11-23T04:00:00Z"),
         trigger: "services".to_owned(),
         cancelled_by: format!("cancelled by {caller}"),
         grace_period: Some(Duration::from_secs(1)),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::samples::{follower, tasks};
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
     ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, ForwardRequest, ForwardedRequest, Handle,
@@ -432,6 +432,6 @@ fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()
 }
 
-fn at(text: &str) -> DateTime<Utc> {
+fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }

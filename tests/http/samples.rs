@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate::agent::handle::{ClusterSnapshot, PastLeader};
 use quorate::cluster::View;
 use quorate::cluster::member::MemberState;
@@ -100,9 +100,9 @@ pub(super) fn leaderships() -> Vec<PastLeader> {
 }
 
 pub(super) fn tasks() -> TaskList<TaskReport> {
-    let moment: DateTime<Local> = at("2026-11-23T04:00:00Z").into();
+    let moment: Timestamp = at("2026-11-23T04:00:00Z");
     let event = |success: bool, error: Option<&str>| RunEvent {
-        end_time: moment + chrono::Duration::milliseconds(1500),
+        end_time: moment + jiff::SignedDuration::from_millis(1500),
         error: error.map(str::to_owned),
         ..RunEvent::new(
             RunId::from_u128(7),

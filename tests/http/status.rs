@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate::agent::access::Authorizer;
 use quorate::api::FollowerRequests;
 use serde_json::{Value, json};
@@ -187,7 +187,7 @@ fn task_statuses_match_the_cts_format() {
     assert_eq!(event["task_name"], "db");
     assert_eq!(event["error"], json!({"message": "exit status 1"}));
     assert_eq!(event["config"], json!({"providers": ["local"], "services": [], "source": "./db"}));
-    assert!(DateTime::parse_from_rfc3339(event["start_time"].as_str().unwrap()).is_ok());
+    assert!(event["start_time"].as_str().unwrap().parse::<Timestamp>().is_ok());
     assert_eq!(agent.get("/v1/status/tasks/web?include=events").json()["web"]["events"][0]["error"], Value::Null);
     assert!(agent.get("/v1/status/tasks/new?include=events").json()["new"].get("events").is_none());
 }

@@ -76,8 +76,8 @@ fn a_problem_that_suggests_a_rollback_offers_it_to_an_admin() {
         let answer = site.send(0, "POST", "/v1/tasks/fw/deploy", Some(token.trim()), Some(&task.to_string())).unwrap();
         assert_eq!(answer.0, status, "{}", answer.1);
         // A revision is only suspect if it is newer than the last success, in whole seconds.
-        let second = chrono::Utc::now().timestamp();
-        until("the next second begins", || chrono::Utc::now().timestamp() > second);
+        let second = jiff::Timestamp::now().as_second();
+        until("the next second begins", || jiff::Timestamp::now().as_second() > second);
     }
     let browser = Browser::start();
     for (route, title) in [("tasks/fw", "Last runs"), ("tasks", "4 of 4 tasks"), ("overview", "Latest runs")] {

@@ -7,6 +7,7 @@ use quorate_base::clock;
 use quorate_cluster::Lease;
 use quorate_core::access::Caller;
 use quorate_core::access::{Identity, Role, Secret, TokenRecord};
+use quorate_core::time;
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::Epoch;
@@ -262,8 +263,10 @@ fn entry(accessor: &str, record: Option<&TokenRecord>) -> Entry {
 fn already_bootstrapped_message(register: &[u8]) -> String {
     let bootstrap_record: Option<BootstrapRecord> = serde_json::from_slice(register).ok();
     let details = bootstrap_record.map_or_else(String::new, |bootstrap_record| {
-        let time =
-            chrono::DateTime::from_timestamp(bootstrap_record.at, 0).map_or_else(String::new, |time| time.to_rfc3339());
+        let time = format!(
+            "{:.0}",
+            time::in_zone(jiff::Timestamp::from_second(bootstrap_record.at).unwrap_or_default(), &time::UTC)
+        );
         format!(" at {time} by {} (accessor {})", bootstrap_record.by, bootstrap_record.accessor)
     });
     format!(

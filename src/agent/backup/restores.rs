@@ -221,7 +221,7 @@ impl Restores {
         let reason = format!("restored the snapshot of {}; check the plans, then resume", header.time);
         let first_epoch = self.first_epoch(&header, staging.options)?;
         let additions =
-            selection.extra_entries(&Pause::new(caller.to_string(), reason, clock::utc(), None), first_epoch);
+            selection.extra_entries(&Pause::new(caller.to_string(), reason, clock::wall(), None), first_epoch);
         self.stage(staging, self.cluster.replica.at_rest().encrypt(additions).entries).await?;
         // A run may have stored a state meanwhile.
         self.check(&header, staging.options).await?;
@@ -297,5 +297,5 @@ fn select_entries(
 }
 
 fn unix_ms() -> u64 {
-    u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0)
+    u64::try_from(clock::wall().as_millisecond()).unwrap_or(0)
 }

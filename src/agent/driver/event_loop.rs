@@ -128,7 +128,7 @@ pub(super) struct EventLoop {
 }
 
 fn time() -> Time {
-    Time { now: clock::now(), wall: clock::wall() }
+    Time { now: clock::now(), wall: clock::wall(), zone: clock::zone() }
 }
 
 fn to_guardian_datagrams(packets: Datagrams) -> Vec<Datagram> {
@@ -509,7 +509,7 @@ impl EventLoop {
     }
 
     fn publish_failed_reload(&mut self) {
-        let failure = |check_command| FailedReload { at: clock::utc().timestamp(), check_command };
+        let failure = |check_command| FailedReload { at: clock::wall().as_second(), check_command };
         Arc::make_mut(&mut self.publisher.config).failed_reload = self.files.check_command().map(failure);
         self.publish();
     }
@@ -562,7 +562,7 @@ impl EventLoop {
             Output::Publish => self.publish(),
             Output::Replay(recap) => {
                 self.execution.start_term(&recap, |run| self.coordinator.is_run_open(run));
-                self.publisher.events.start_epoch(*recap, &self.publisher.cluster.borrow(), clock::utc());
+                self.publisher.events.start_epoch(*recap, &self.publisher.cluster.borrow(), clock::wall());
             }
             Output::Event(event) => {
                 if let Some(time_to_sync) = event.result().and_then(quorate_core::task::report::RunEvent::time_to_sync)
@@ -572,9 +572,9 @@ impl EventLoop {
                 if let Some(result) = event.result().filter(|result| !self.coordinator.is_run_open(result.id)) {
                     self.execution.runner.logs.complete(result.id, Epoch(result.epoch));
                 }
-                self.publisher.events.add(ClusterEvent::Task(event), clock::utc());
+                self.publisher.events.add(ClusterEvent::Task(event), clock::wall());
             }
-            Output::MemberEvent(change) => self.publisher.events.add(ClusterEvent::Member(change), clock::utc()),
+            Output::MemberEvent(change) => self.publisher.events.add(ClusterEvent::Member(change), clock::wall()),
             Output::Refresh(queries, requested_at) => self.sources.refresh(queries, requested_at),
             Output::ExpectNames(expected) => self.sources.expect(expected),
             Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),

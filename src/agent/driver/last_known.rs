@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::RecoveredData;
@@ -23,7 +23,7 @@ use crate::request::{ChangeError, LastKnownTasks, ReplyTo};
 pub(super) fn respond(
     replica: &Replica,
     task_registry: Option<TaskRegistry>,
-    freshness: (Option<DateTime<Utc>>, DateTime<Utc>),
+    freshness: (Option<Timestamp>, Timestamp),
     reply: ReplyTo<LastKnownTasks>,
 ) {
     let Some(task_registry) = task_registry else {
@@ -43,8 +43,8 @@ pub(super) fn respond(
 async fn last_known(
     replica: &Replica,
     task_registry: TaskRegistry,
-    last_leader_at: Option<DateTime<Utc>>,
-    started_at: DateTime<Utc>,
+    last_leader_at: Option<Timestamp>,
+    started_at: Timestamp,
 ) -> Result<LastKnownTasks, UnreadableValue> {
     let values = replica
         .values(&[history::REGISTERS, tasks::REGISTERS, &[RUN.register, PAUSE.register, HOLDS.register]].concat())
@@ -68,8 +68,8 @@ async fn last_known(
 }
 
 /// Returns when the latest known run finished. The local replica was up to date at that time.
-fn latest_run_end(histories: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
-    histories.values().filter_map(|history| history.events.front()).map(|event| event.end_time.to_utc()).max()
+fn latest_run_end(histories: &BTreeMap<TaskName, SavedHistory>) -> Option<Timestamp> {
+    histories.values().filter_map(|history| history.events.front()).map(|event| event.end_time).max()
 }
 
 /// Returns the agent ID of each unfinished run in the journal, by task.

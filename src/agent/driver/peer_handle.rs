@@ -105,7 +105,7 @@ impl PeerHandle {
 impl LocalResources {
     async fn open(settings: &Settings, rng_seeds: &Seeds) -> Result<Self, StartError> {
         let metrics = Arc::new(Metrics::new());
-        let unix_ms = u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0);
+        let unix_ms = u64::try_from(clock::wall().as_millisecond()).unwrap_or(0);
         let open_result = Store::open(&settings.storage.data_dir, &settings.id, rng_seeds.instance, unix_ms);
         let (store, mut opened) =
             open_result.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;

@@ -143,7 +143,7 @@ impl Publisher {
 
     /// Checks whether the API certificate is about to expire. Returns whether the state must be published again.
     pub(super) fn check_certificate(&mut self) -> bool {
-        self.verdict.set_certificate(self.metrics.api_certificate(), clock::utc().timestamp())
+        self.verdict.set_certificate(self.metrics.api_certificate(), clock::wall().as_second())
     }
 
     /// Drops the differences of agents that neither run nor vote. An agent that returns reports them again.
@@ -196,7 +196,7 @@ impl Publisher {
         let (local_id, observed_terms) = (view.observer.clone(), self.history.past_leaders());
         let current_term = observed_terms.last().filter(|term| term.leader == local_id && term.ended_at.is_none());
         let (started_at, reason) =
-            current_term.map_or((clock::utc(), String::new()), |term| (term.started_at, term.election_reason.clone()));
+            current_term.map_or((clock::wall(), String::new()), |term| (term.started_at, term.election_reason.clone()));
         let new_term = PastLeader {
             leader: local_id,
             epoch,

@@ -237,7 +237,7 @@ fn group_by_message(
         previous
             .iter()
             .find(|fault| fault.error == error || fault.queries == queries)
-            .map_or_else(clock::utc, |fault| fault.since)
+            .map_or_else(clock::wall, |fault| fault.since)
     };
     let to_fault = |(summary, queries): (String, Vec<&Query>)| {
         let datacenters = queries.iter().map(|query| query.site().datacenter).filter(|name| !name.is_empty());

@@ -10,7 +10,7 @@ use quorate_proto::Epoch;
 use super::*;
 
 const TWO: &[(&str, MemberState)] = &[("a1", MemberState::Alive), ("a2", MemberState::Alive)];
-const NOW: DateTime<Utc> = DateTime::UNIX_EPOCH;
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
 fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()

@@ -28,7 +28,7 @@ impl Rejection {
         let is_related = match &event.kind {
             // A run gets the ID of its module only after the validation.
             TaskEventKind::Ended { event, .. } if event.is_failure() => {
-                event.revision.is_none() && event.end_time.timestamp() >= latest_revision.created_at
+                event.revision.is_none() && event.end_time.as_second() >= latest_revision.created_at
             }
             TaskEventKind::Ended { .. } | TaskEventKind::InSync => true,
             TaskEventKind::Behind(behind, _) => behind.reason.kind == ObstacleKind::RevisionRejected,

@@ -1,4 +1,4 @@
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_core::task::{FailureNotes, retry_command};
 use serde_json::json;
 
@@ -20,7 +20,7 @@ fn retry() -> Next {
     Next {
         action: NextAction::Retry,
         actor: Actor::Agent,
-        at: Some(DateTime::UNIX_EPOCH.into()),
+        at: Some(Timestamp::UNIX_EPOCH),
         ..Next::wait_for(&failed())
     }
 }

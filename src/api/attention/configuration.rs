@@ -1,7 +1,7 @@
 //! Warnings about the configuration that an agent has not loaded, or would use differently as the leader.
 
-use chrono::DateTime;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::time;
 
 use super::format_names;
 use crate::bodies::{AttentionKind, Cluster, MemberHealthBody, ProblemBody, Subject};
@@ -30,11 +30,11 @@ pub(super) fn problems(cluster: &Cluster) -> Vec<ProblemBody> {
 }
 
 fn failed_reload(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
-    let failed_at = DateTime::parse_from_rfc3339(health.reload_failed_at.as_deref()?).ok()?.to_utc();
+    let failed_at = time::parse(health.reload_failed_at.as_deref()?)?;
     let text = format!(
         "{id} failed to reload its configuration on {}. It keeps the previous one, and may not start again. On its host, \
          `quorate config check` or the log shows the error. Correct the files, and reload",
-        failed_at.format("%Y-%m-%d at %H:%M UTC")
+        failed_at.strftime("%Y-%m-%d at %H:%M UTC")
     );
     let problem = ProblemBody {
         since: health.reload_failed_at.clone(),

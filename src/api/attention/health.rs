@@ -1,6 +1,6 @@
 //! Adds details and advice to the problems in the cluster's health.
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::no_leader;
 use quorate_core::health::ProblemKind;
 
@@ -8,7 +8,7 @@ use super::vitals;
 use crate::bodies::{AttentionKind, Cluster, HealthProblemBody, Member, OpenEnum, ProblemBody, Subject};
 
 /// Returns at least one entry for a problem. Without details, that has the verdict's own text.
-pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: Timestamp) -> Vec<ProblemBody> {
     let subject = problem.member.as_deref().map_or_else(Subject::cluster, Subject::agent);
     let id = subject.name.as_str();
     let warning = |text: String| ProblemBody::warning(OpenEnum::parse(problem.kind.as_str()), subject.clone(), text);
@@ -93,7 +93,7 @@ mod tests {
                 }},
             },
         });
-        local_problems(&serde_json::from_value(cluster).unwrap(), DateTime::UNIX_EPOCH)
+        local_problems(&serde_json::from_value(cluster).unwrap(), Timestamp::UNIX_EPOCH)
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Cluster and agent problems.
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_core::health::ProblemKind;
@@ -12,7 +12,7 @@ use crate::bodies::{
     ProblemBody, Subject,
 };
 
-pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub(super) fn problems(cluster: &Cluster, now: Timestamp) -> Vec<ProblemBody> {
     let alarms =
         cluster.alarms.iter().map(|text| ProblemBody::critical(AttentionKind::Alarm, Subject::cluster(), text));
     let verdict = &cluster.health.problems;

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp};
+use quorate_core::time;
 use quorate_source::limit;
 
 use super::format_names;
 use crate::bodies::{AttentionKind, Cluster, MemberHealthBody, ProblemBody, Severity, Subject};
 
 /// How long before expiry a certificate is listed. A short-lived one degrades the cluster's health only later.
-const CERTIFICATE_WARNING_PERIOD: TimeDelta = TimeDelta::days(14);
+const CERTIFICATE_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// The highest health score that a single late probe can cause.
 const HEALTH_SCORE_NORMAL: u8 = 2;
 
@@ -101,8 +102,8 @@ fn standby_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     texts.map(|text| ProblemBody::warning(AttentionKind::NotPrepared, Subject::agent(id), text)).collect()
 }
 
-pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: DateTime<Utc>) -> Option<ProblemBody> {
-    let expires_at = DateTime::parse_from_rfc3339(of(cluster, id)?.certificate_expiry.as_deref()?).ok()?.to_utc();
+pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: Timestamp) -> Option<ProblemBody> {
+    let expires_at = time::parse(of(cluster, id)?.certificate_expiry.as_deref()?)?;
     if expires_at - now >= CERTIFICATE_WARNING_PERIOD {
         return None;
     }
@@ -110,7 +111,7 @@ pub(super) fn certificate_problem(cluster: &Cluster, id: &str, now: DateTime<Utc
         if expires_at <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
     let text = format!(
         "the certificate of {id} {verb} on {}. Issue a new one from your CA, and copy it to {id}; no restart is needed",
-        expires_at.format("%Y-%m-%d at %H:%M UTC")
+        expires_at.strftime("%Y-%m-%d at %H:%M UTC")
     );
     let problem = ProblemBody {
         severity: severity.into(),

@@ -1,6 +1,6 @@
 //! A task and its current activity, for the CLI and the UI. CTS has no equivalent.
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_agent::handle::TasksSnapshot;
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
@@ -48,7 +48,7 @@ fn drift_body(drift: &DriftState, repeated: bool) -> DriftBody {
 pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<ScheduleBody> {
     let spec = tasks.specs.get(name)?;
     let Upcoming { cron, timezone, local, next, warnings } =
-        Upcoming::for_task(spec, &clock::local_zone().name, &clock::wall())?;
+        Upcoming::for_task(spec, &clock::local_zone().name, &clock::local())?;
     Some(ScheduleBody { cron, timezone, local, next, warnings })
 }
 
@@ -178,7 +178,7 @@ pub(super) fn hold_body(hold: &Hold) -> HoldBody {
         held: hold.blocks,
         text: hold.describe(),
         command: hold.command.clone(),
-        since: rfc3339(DateTime::from_timestamp_millis(hold.since_ms).unwrap_or_default()),
+        since: rfc3339(Timestamp::from_millisecond(hold.since_ms).unwrap_or_default()),
         run: hold.run.map(|run| run.to_string()),
         agent: hold.agent.clone(),
         resources: hold.resources.0.changes.iter().map(Into::into).collect(),
@@ -187,6 +187,6 @@ pub(super) fn hold_body(hold: &Hold) -> HoldBody {
 }
 
 fn change_body(runtime_change: &RuntimeChange) -> TaskChange {
-    let changed_at = DateTime::from_timestamp(runtime_change.at, 0).unwrap_or_default();
+    let changed_at = Timestamp::from_second(runtime_change.at).unwrap_or_default();
     TaskChange { what: runtime_change.action.clone(), by: runtime_change.author.clone(), at: rfc3339(changed_at) }
 }

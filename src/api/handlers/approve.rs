@@ -10,7 +10,7 @@ use quorate_run::plans::PlanView;
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
-use super::time::rfc3339;
+use super::time::{rfc3339, rfc3339_of_seconds};
 use crate::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 
 /// Converts a plan to its response body.
@@ -25,7 +25,7 @@ pub(crate) fn plan_body(plan: &PlanView) -> PlanBody {
         decision: plan.decision.as_ref().map(|decision| PlanDecision {
             approved: decision.approved,
             by: decision.by.clone(),
-            at: rfc3339(chrono::DateTime::from_timestamp(decision.at, 0).unwrap_or_default()),
+            at: rfc3339_of_seconds(decision.at),
         }),
     }
 }

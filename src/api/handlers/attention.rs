@@ -20,7 +20,7 @@ pub(crate) async fn list(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResu
     let task = call.query_param("task");
     let cluster = cluster::detailed_status(context.api, &context.api.handle.cluster(), call, task.is_none()).await;
     let mut problems = if call.flag("local")? {
-        attention::local_problems(&cluster, clock::utc())
+        attention::local_problems(&cluster, clock::wall())
     } else {
         all_problems(context, call, &cluster, task.as_deref()).await
     };
@@ -62,7 +62,7 @@ async fn all_problems(
         states: states.as_deref().map_err(String::as_str),
         definitions: &definitions,
     };
-    attention::problems(inputs, clock::utc())
+    attention::problems(inputs, clock::wall())
 }
 
 /// Queries a leader route on behalf of the caller, with the caller's permissions.

@@ -1,7 +1,7 @@
 //! The arguments passed to handlers.
 
 use actix_web::http::header::HeaderMap;
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
 use quorate_core::access::ScopedRoles;
@@ -72,7 +72,7 @@ pub(crate) struct LeaderContext<'a> {
     pub(crate) tasks: &'a TasksSnapshot,
     pub(crate) roles: &'a ScopedRoles,
     /// Without a leader: the time until which the tasks were known to be current.
-    pub(crate) stale_since: Option<DateTime<Utc>>,
+    pub(crate) stale_since: Option<Timestamp>,
 }
 
 /// The context for handlers that run on the agent that received the request.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use chrono::DateTime;
 use quorate_agent::handle::{ClusterSnapshot, PastLeader, Request};
 use quorate_agent::member_health::MemberHealth;
 use quorate_agent::snapshot::current_reason;
@@ -25,7 +24,7 @@ use super::access::visible_check_errors;
 use super::call::{AgentContext, Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, parse_number};
-use super::time::rfc3339;
+use super::time::{rfc3339, rfc3339_of_seconds};
 use crate::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum,
     ReplicationFaultBody, StandbyBody, SteppedDown, TransferAccepted, WitnessBody,
@@ -202,20 +201,12 @@ async fn add_health_and_history(
         not_ready: health.not_ready.clone(),
         timezone: health.timezone.clone(),
         utc_offsets: health.utc_offsets.clone(),
-        certificate_expiry: health
-            .certificate_expiry
-            .and_then(|expiry| DateTime::from_timestamp(expiry, 0))
-            .map(rfc3339),
+        certificate_expiry: health.certificate_expiry.map(rfc3339_of_seconds),
         registration_warning: health.registration_warning.clone(),
         slow_disk: health.slow_disk,
         commit: health.commit.clone(),
         notify: health.notify.clone(),
-        reload_failed_at: health
-            .config
-            .failed_reload
-            .as_ref()
-            .and_then(|failure| DateTime::from_timestamp(failure.at, 0))
-            .map(rfc3339),
+        reload_failed_at: health.config.failed_reload.as_ref().map(|failure| rfc3339_of_seconds(failure.at)),
         // A file may be named after a task.
         config_check_command: match &health.config.failed_reload {
             Some(failure) if reads_all_tasks => Some(failure.check_command.clone()),

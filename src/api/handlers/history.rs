@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use chrono::DateTime;
 use quorate_agent::handle::{Handle, Message};
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
@@ -16,7 +15,7 @@ use serde_json::Value;
 
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::time::rfc3339;
+use super::time::rfc3339_of_seconds;
 use super::{diff, tasks};
 use crate::bodies::{DefinitionChange, ListedRevision, RevisionStatus, TaskHistory};
 
@@ -49,7 +48,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
             status: status.into(),
             outcome: task.outcome(revision.number).map_or("unknown", RevisionOutcome::as_str).to_owned(),
             by: revision.author.clone(),
-            at: rfc3339(DateTime::from_timestamp(revision.created_at, 0).unwrap_or_default()),
+            at: rfc3339_of_seconds(revision.created_at),
             cause: revision.cause.as_str().to_owned(),
             changes: changes(context, previous, revision).await,
             error: revision.last_rejection().map(|rejection| rejection.reason.clone()),

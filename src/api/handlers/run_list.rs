@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
+use quorate_base::clock;
 use quorate_cluster::collections::Sort as _;
 use quorate_core::access::Role;
 use quorate_core::resource_changes::{ChangeSummary, ResourceChanges};
@@ -13,6 +14,7 @@ use quorate_core::rollout::wait::{InstanceName, WaitError};
 use quorate_core::task::report::{RunEvent, RunResult};
 use quorate_core::task::run_search::{Period, TaskRuns};
 use quorate_core::task::{ChangedItem, RunId, TaskName};
+use quorate_core::time;
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_run::logs::LogReader;
 
@@ -74,7 +76,7 @@ impl Filter {
         if let (Some(since), Some(until)) = (filter.period.since, filter.period.until)
             && since > until
         {
-            let [since, until] = [since, until].map(|time| time.to_rfc3339());
+            let [since, until] = [since, until].map(|time| time::in_zone(time, clock::zone()));
             return Err(ApiError::invalid(format!("since ({since}) must not be later than until ({until})")));
         }
         let request =
@@ -96,10 +98,9 @@ impl Filter {
     }
 }
 
-fn parse_time(name: &str, value: &str) -> ApiResult<DateTime<Local>> {
+fn parse_time(name: &str, value: &str) -> ApiResult<Timestamp> {
     // The plus sign of an offset becomes a space unless the client escapes it.
-    let time = DateTime::parse_from_rfc3339(value).or_else(|_| DateTime::parse_from_rfc3339(&value.replace(' ', "+")));
-    time.map(Into::into).map_err(|_| {
+    time::parse(value).or_else(|| time::parse(&value.replace(' ', "+"))).ok_or_else(|| {
         ApiError::invalid(format!("{name} must be an RFC 3339 time such as 2026-11-23T03:12:00Z, not {value:?}"))
     })
 }

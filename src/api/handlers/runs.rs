@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::task::report::{ActiveRun, RunEvent, RunResult};
 use quorate_core::task::{ChangedItem, InputChange, InputChanges, RunId, TaskName, Trigger};
@@ -190,7 +190,7 @@ fn changed_inputs_body(changes: &InputChanges) -> ChangedInputsBody {
 
 /// Converts a run event to its body. Run output is redacted unless the caller may operate the task.
 pub(crate) fn finished_run_body(task: &str, event: &RunEvent, roles: &ScopedRoles) -> RunBody {
-    let elapsed_ms = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
+    let elapsed_ms = |from: Timestamp, to: Timestamp| u64::try_from((to - from).as_millis()).ok();
     let may_read = roles.allows_task(Role::Operate, task);
     let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { REDACTED_OUTPUT.to_owned() });
     let resources =

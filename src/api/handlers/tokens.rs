@@ -1,7 +1,7 @@
 //! Creates, shows, revokes and rotates tokens on the leader. A secret is only returned when it is generated.
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use quorate_agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use quorate_agent::handle::ApiResponse;
 use quorate_core::access::{AnonymousPolicy, Identity, TokenRecord};
@@ -125,8 +125,8 @@ pub(crate) fn show_self(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResp
 
 fn token_body(accessor: &str, record: &TokenRecord) -> TokenBody {
     let format_time = |seconds: i64| {
-        let time = DateTime::from_timestamp(seconds, 0);
-        time.map_or_else(String::new, |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
+        let time = Timestamp::from_second(seconds).ok();
+        time.map_or_else(String::new, |time| format!("{time:.0}"))
     };
     TokenBody {
         accessor: accessor.to_owned(),

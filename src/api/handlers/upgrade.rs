@@ -1,6 +1,5 @@
 //! `POST /v1/tasks/{name}/upgrade`: plans and deploys the latest revision that the constraints allow.
 
-use chrono::DateTime;
 use quorate_core::coordinator::DeployOptions;
 use quorate_core::registry::{Source, TaskRevision};
 use quorate_core::revision::Package;
@@ -8,7 +7,7 @@ use quorate_core::revision::Package;
 use super::call::{Call, LeaderContext};
 use super::deploy::{self, DeployMode};
 use super::error::{ApiError, ApiResult};
-use super::time::rfc3339;
+use super::time::rfc3339_of_seconds;
 use crate::bodies::{RevisionBody, RevisionModule, RevisionNote, Upgrade};
 
 /// Converts a revision to its response body. Returns `None` if it has no module, or the module is not fetched yet.
@@ -24,7 +23,7 @@ pub(super) fn revision_body(task_revision: &TaskRevision) -> Option<RevisionBody
     Some(RevisionBody {
         id: revision.id().to_string(),
         number: revision.number,
-        since: rfc3339(DateTime::from_timestamp(revision.origin.at, 0).unwrap_or_default()),
+        since: rfc3339_of_seconds(revision.origin.at),
         agent: revision.origin.agent.clone(),
         cause: revision.origin.cause.as_str().to_owned(),
         stored: revision.is_stored(),

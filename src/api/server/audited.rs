@@ -71,7 +71,7 @@ impl PendingAuditLine {
         let moved_to = (details == Details::Destination).then(|| state_move::parse_target(query).ok()).flatten();
         let cluster = handle.cluster();
         let line = AuditLine {
-            time: clock::utc(),
+            time: clock::wall(),
             stage: Stage::Done,
             request_id: request_id.to_owned(),
             agent: cluster.view.observer.to_string(),
@@ -131,7 +131,7 @@ impl PendingAuditLine {
         };
         inner.add_from_body(body).await;
         if inner.trail.is_required() {
-            let request = AuditLine { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
+            let request = AuditLine { stage: Stage::Asked, time: clock::wall(), ..inner.line.clone() };
             if let Err(write_error) = inner.trail.write(&request).await {
                 let text = format!("{AUDIT_REJECTION} {write_error}");
                 return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.error_format, &text, &inner.line.request_id));
@@ -160,7 +160,7 @@ impl PendingAuditLine {
             inner.line.unwritten = suppressed_count;
         }
         let line = &mut inner.line;
-        line.time = clock::utc();
+        line.time = clock::wall();
         line.epoch = inner.handle.cluster().view.epoch.0;
         line.status = Some(response.status);
         let outcome = Outcome::from_status(response.status);
@@ -186,7 +186,7 @@ impl PendingAuditLine {
 impl Drop for PendingAuditLine {
     fn drop(&mut self) {
         let Some(mut inner) = self.0.take().filter(|inner| inner.is_accepted) else { return };
-        inner.line.time = clock::utc();
+        inner.line.time = clock::wall();
         inner.line.outcome = Some(Outcome::Unknown);
         inner.line.error = Some("the client disconnected or the agent stopped before the response".to_owned());
         inner.trail.write_in_background(&inner.line);

@@ -255,7 +255,7 @@ fn write_head(server_response: &ServerResponse) -> HttpResponseBuilder {
     if let Some(since) = *stale_since {
         builder.insert_header((stale::STALE_HEADER, "true"));
         builder.insert_header((stale::STALE_SINCE_HEADER, rfc3339(since)));
-        let age = (clock::utc() - since).num_seconds().max(0);
+        let age = (clock::wall() - since).as_secs().max(0);
         builder.insert_header((header::AGE, age.to_string()));
     }
     // API responses must not be cached or interpreted as HTML.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_agent::handle::ApiResponse;
 
 /// Default for `Retry-After`: a failover takes about this long.
@@ -15,7 +15,7 @@ pub(crate) struct ServerResponse {
     pub(crate) response: ApiResponse,
     pub(crate) retry_after: Option<Duration>,
     /// For a response from the local replica: when that data was last current.
-    pub(crate) stale_since: Option<DateTime<Utc>>,
+    pub(crate) stale_since: Option<Timestamp>,
 }
 
 impl From<ApiResponse> for ServerResponse {

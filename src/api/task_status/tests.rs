@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_core::definition::{Site, SourceId};
 use quorate_core::task::report::{ActiveRun, RunEvent, RunResult, Status};
 use quorate_core::task::sync::OutOfSync;
@@ -79,7 +79,7 @@ fn obstacle(word: &str) -> Obstacle {
 
 /// Builds a task that is out of sync because of its first obstacle. Run results in `facts` are latest first.
 fn report(obstacles: &str, facts: &str) -> TaskReport {
-    let now = DateTime::UNIX_EPOCH.into();
+    let now = Timestamp::UNIX_EPOCH;
     let id = RunId::from_u128(1);
     let obstacles: Vec<Obstacle> = obstacles.split_whitespace().map(obstacle).collect();
     let reason = obstacles.first().filter(|_| !facts.contains("in-sync")).cloned();

@@ -1,12 +1,19 @@
-//! Detects the local time zone. chrono silently falls back to another zone if it cannot load the one in `TZ`.
+//! Loads the local time zone from the machine's own zone data, as its other programs do.
 
 use std::ffi::OsStr;
 use std::path::Path;
+use std::time::Duration;
 
-use chrono::{Datelike as _, Local, Offset as _, TimeZone as _, Utc};
+use jiff::civil::date;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use parking_lot::Mutex;
 use quorate_core::definition::cron::Zone;
+use quorate_core::time::UTC;
 
 const SYSTEM_ZONE: &str = "/etc/localtime";
+const ZONE_DATA: &str = "/usr/share/zoneinfo";
+/// How soon the agent follows a change of the machine's zone.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time zone for schedules that do not specify one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,19 +26,41 @@ pub struct LocalZone {
     pub problem: Option<String>,
 }
 
-/// Detects the local time zone. Reads a few small files.
+/// Returns the zone in `TZ`, or else the machine's, or else UTC.
+pub fn zone() -> &'static TimeZone {
+    static LOADED: Mutex<(Duration, &TimeZone)> = Mutex::new((Duration::ZERO, &UTC));
+    let (reload_at, zone) = &mut *LOADED.lock();
+    let now = super::monotonic();
+    if now >= *reload_at {
+        *reload_at = now + RELOAD_INTERVAL;
+        let from_variable = std::env::var_os("TZ").and_then(|name| load(&name.to_string_lossy()));
+        let current = from_variable.or_else(|| load(SYSTEM_ZONE)).unwrap_or(TimeZone::UTC);
+        if current != **zone {
+            // One leak for each change of the zone lets the core's times stay `Copy`.
+            *zone = Box::leak(Box::new(current));
+        }
+    }
+    zone
+}
+
+/// Loads a value of `TZ`: a name in the zone data, a path or a POSIX rule.
+fn load(value: &str) -> Option<TimeZone> {
+    let read = |value: &[u8]| TimeZoneDatabase::none().try_system_with_tz_env(Some(value)).ok();
+    let file = Path::new(ZONE_DATA).join(value.trim_start_matches(':'));
+    read(file.as_os_str().as_encoded_bytes()).or_else(|| read(value.as_bytes()))
+}
+
+/// Describes the local time zone, and detects one that is configured but cannot be loaded. Reads a few small files.
 pub fn local_zone() -> LocalZone {
-    let now = super::wall();
-    let months = (1..=12).filter_map(|month| Utc.with_ymd_and_hms(now.year(), month, 1, 0, 0, 0).single());
-    let offsets: Vec<i32> = months.map(|at| at.with_timezone(&Local).offset().fix().local_minus_utc()).collect();
-    let offset_name =
-        if offsets.iter().all(|offset| *offset == 0) { "UTC".to_owned() } else { format!("UTC{}", now.offset()) };
+    let now = super::local();
+    let offsets = monthly_offsets(now.time_zone(), now.year());
+    let offset_name = if is_utc(&offsets) { "UTC".to_owned() } else { now.strftime("UTC%:z").to_string() };
     let Some((source, name, is_readable)) = configured_zone(std::env::var_os("TZ").as_deref()) else {
         return LocalZone { name: offset_name, offsets, problem: None };
     };
     let builtin_zone = Zone::from_name(&name);
-    // UTC needs no data.
-    if is_readable || offset_name == "UTC" && builtin_zone.as_ref().is_some_and(is_utc) {
+    let needs_no_data = |zone: &Zone| is_utc(&monthly_offsets(zone.rules(), now.year()));
+    if is_readable || offset_name == "UTC" && builtin_zone.as_ref().is_some_and(needs_no_data) {
         return LocalZone { name, offsets, problem: None };
     }
     let fix = match builtin_zone {
@@ -54,12 +83,16 @@ fn configured_zone(variable: Option<&OsStr>) -> Option<(&'static str, String, bo
             let target = std::fs::read_link(SYSTEM_ZONE).ok()?;
             Some((SYSTEM_ZONE, name(&target.to_string_lossy()), Path::new(SYSTEM_ZONE).exists()))
         }
-        Some(text) => Some(("TZ", name(text), tz::TimeZone::from_posix_tz(text).is_ok())),
+        Some(text) => Some(("TZ", name(text), load(text).is_some())),
     }
 }
 
-fn is_utc(zone: &Zone) -> bool {
-    const HALF_A_YEAR: i64 = 182 * 24 * 60 * 60;
-    let now = super::utc().timestamp();
-    zone.offset(now) == 0 && zone.offset(now + HALF_A_YEAR) == 0
+/// Returns the zone's offset at the start of each month, in seconds.
+fn monthly_offsets(zone: &TimeZone, year: i16) -> Vec<i32> {
+    let months = (1..=12).filter_map(|month| UTC.to_timestamp(date(year, month, 1).into()).ok());
+    months.map(|start| zone.to_offset(start).seconds()).collect()
+}
+
+fn is_utc(offsets: &[i32]) -> bool {
+    offsets.iter().all(|offset| *offset == 0)
 }

@@ -13,12 +13,12 @@ mod texts;
 use std::path::PathBuf;
 
 use ca::{Certificate, CertificateAuthority};
-use chrono::{DateTime, TimeDelta, Utc};
 use clap::Args;
 use directory::{
     ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, CA_CERTIFICATE, CA_KEY, CLUSTER_CONFIG, Directory, ENV, GOSSIP_KEY,
     MACHINE_CONFIG,
 };
+use jiff::{SignedDuration, Timestamp};
 use machine::Machine;
 use quorate_base::clock;
 use quorate_config::Endpoints;
@@ -28,7 +28,7 @@ use crate::cli::keygen;
 use crate::cli::output::{Failure, print_stderr, print_stdout};
 
 /// Certificates that expire within this period are renewed without `-renew`.
-const RENEW_WITHIN: TimeDelta = TimeDelta::days(90);
+const RENEW_WITHIN: SignedDuration = SignedDuration::from_hours(90 * 24);
 /// The maximum number of extra join addresses (`contacts`) per machine. An agent keeps retrying each unreachable one.
 const CONTACTS_MAX: usize = 48;
 
@@ -80,7 +80,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
             format!("a new cluster requires a list of machines\nfor example: {example}"),
         ));
     }
-    let changes = prepare(args, &mut directory, clock::utc()).map_err(to_failure)?;
+    let changes = prepare(args, &mut directory, clock::wall()).map_err(to_failure)?;
     directory.write().map_err(to_failure)?;
     for warning in &changes.warnings {
         print_stderr(&format!("==> Warning: {warning}"));
@@ -89,7 +89,7 @@ pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
 }
 
 /// Generates all files in memory, so that a validation error leaves the disk unchanged.
-fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Result<Changes, String> {
+fn prepare(args: &InitArgs, directory: &mut Directory, now: Timestamp) -> Result<Changes, String> {
     machine::check_list(&args.machines, &args.witness)?;
     let mut changes = Changes { is_new_cluster: directory.is_new(), ..Changes::default() };
     if changes.is_new_cluster {
@@ -138,7 +138,7 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
 }
 
 /// Creates the `admin` directory. The listed machines bootstrap the cluster: `join` and `expect` never change.
-fn create_cluster(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Result<(), String> {
+fn create_cluster(args: &InitArgs, directory: &mut Directory, now: Timestamp) -> Result<(), String> {
     let key = ca::new_key()?;
     directory.create(ADMIN, CA_CERTIFICATE, CertificateAuthority::load(&key)?.ca_certificate(now)?);
     directory.create(ADMIN, CA_KEY, key);
@@ -200,7 +200,7 @@ fn update_certificate(
     args: &InitArgs,
     ca: &CertificateAuthority,
     directory: &mut Directory,
-    now: DateTime<Utc>,
+    now: Timestamp,
     changes: &mut Changes,
 ) -> Result<(), String> {
     let requested_machine = args.machines.iter().find(|machine| machine.id == id);
@@ -289,7 +289,7 @@ fn issue_certificate(
     machine: &Machine,
     ca: &CertificateAuthority,
     directory: &mut Directory,
-    now: DateTime<Utc>,
+    now: Timestamp,
 ) -> Result<String, String> {
     directory.create(&machine.id, API_KEY, ca::new_key()?);
     let key = directory.require(&machine.id, API_KEY)?;

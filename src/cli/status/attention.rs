@@ -1,6 +1,5 @@
 //! Renders the problems that need attention. Problems that differ only in their subject share a paragraph.
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{AttentionKind, ProblemBody, Severity};
 
@@ -8,9 +7,10 @@ use super::super::color::{Style, clean};
 use super::super::time;
 use super::super::view::View;
 use super::{INDENT, StatusOutput};
+use crate::cli::time::LocalTime;
 
 /// Writes one paragraph for problems that differ only in their subject.
-pub(super) fn write_group(screen: &mut StatusOutput, group: &[ProblemBody], now: DateTime<FixedOffset>) {
+pub(super) fn write_group(screen: &mut StatusOutput, group: &[ProblemBody], now: LocalTime) {
     let style = if group[0].severity == Severity::Critical { Style::Bad } else { Style::Warn };
     screen.lines(label(&group[0]), style, &paragraph(&group[0], &group[1..], now, screen.view));
 }
@@ -65,16 +65,11 @@ fn label(problem: &ProblemBody) -> &'static str {
 }
 
 /// Renders a problem without truncation. Each command gets its own unwrapped line so that it can be copied.
-fn paragraph(
-    problem: &ProblemBody,
-    similar_problems: &[ProblemBody],
-    now: DateTime<FixedOffset>,
-    view: View,
-) -> Vec<String> {
+fn paragraph(problem: &ProblemBody, similar_problems: &[ProblemBody], now: LocalTime, view: View) -> Vec<String> {
     let wrap_text = |text: String| view.wrap(&text, INDENT, usize::MAX);
     let subject = if problem.subject.is_task() { format!("task {}: ", problem.subject.name) } else { String::new() };
-    let since = problem.since.as_deref().and_then(|since| time::parse(since, &now));
-    let age = since.map_or_default(|since| format!(" (for {})", time::format_duration(now - since)));
+    let since = problem.since.as_deref().and_then(time::parse);
+    let age = since.map_or_default(|since| format!(" (for {})", time::format_duration(now.timestamp - since)));
     let mut lines = wrap_text(format!("{subject}{}{age}", problem.text));
     for step in problem.advice().steps {
         lines.extend(wrap_text(format!("{}:", step.label)));

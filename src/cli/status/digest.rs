@@ -2,7 +2,6 @@
 
 pub(in crate::cli) mod steps;
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{
     ActivityState, AdviceBody, ClusterTaskBody, ObstacleBody, OpenEnum, REDACTED_OUTPUT, SummaryStatus,
@@ -13,6 +12,7 @@ use quorate_report::error_summary;
 use super::{summary, sync, tasks};
 use crate::cli::color::{Style, clean};
 use crate::cli::time;
+use crate::cli::time::LocalTime;
 
 /// A shorter cause is easier to read again than to look up in another row.
 const REPEATED_CAUSE_MAX: usize = 45;
@@ -21,7 +21,7 @@ const REPEATED_CAUSE_MAX: usize = 45;
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct Digest<'a> {
     pub(in crate::cli) task: &'a ClusterTaskBody,
-    pub(in crate::cli) now: DateTime<FixedOffset>,
+    pub(in crate::cli) now: LocalTime,
     pub(super) status: OpenEnum<SummaryStatus>,
     /// The cause of the failure, if the last run failed.
     pub(super) error: Option<String>,
@@ -34,7 +34,7 @@ pub(in crate::cli) struct Digest<'a> {
 
 impl<'a> Digest<'a> {
     /// Includes the obstacles that explain the status or need an operator.
-    pub(in crate::cli) fn new(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
+    pub(in crate::cli) fn new(task: &'a ClusterTaskBody, now: LocalTime) -> Self {
         Self::with_obstacles(task, now, |obstacle| {
             task.enabled
                 && (obstacle.command.is_some()
@@ -48,15 +48,11 @@ impl<'a> Digest<'a> {
         })
     }
 
-    pub(in crate::cli) fn with_all_obstacles(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
+    pub(in crate::cli) fn with_all_obstacles(task: &'a ClusterTaskBody, now: LocalTime) -> Self {
         Self::with_obstacles(task, now, |_| true)
     }
 
-    fn with_obstacles(
-        task: &'a ClusterTaskBody,
-        now: DateTime<FixedOffset>,
-        include: impl Fn(&ObstacleBody) -> bool,
-    ) -> Self {
+    fn with_obstacles(task: &'a ClusterTaskBody, now: LocalTime, include: impl Fn(&ObstacleBody) -> bool) -> Self {
         let reason = sync::reason(task);
         // A hold that is not the reason has its own paragraph.
         let others =
@@ -185,7 +181,7 @@ impl<'a> Digest<'a> {
 
     fn outlook(&self) -> Option<String> {
         let (task, is_failing) = (self.task, self.status == SummaryStatus::Failing);
-        let remaining = |until: &str| Some(time::format_rough(time::parse(until, &self.now)? - self.now));
+        let remaining = |until: &str| Some(time::format_rough(time::parse(until)? - self.now.timestamp));
         if task.activity.state == ActivityState::Running {
             let progress = task.activity.progress.as_ref().map_or_default(tasks::format_progress);
             return Some(match self.status.known() {

@@ -6,7 +6,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{AttentionKind, Cluster, ClusterTasksBody, ExecutorBody, Member, ProblemBody, SummaryStatus};
 use quorate_cluster::collections::Sort as _;
 use quorate_cluster::member::MemberState;
@@ -17,6 +16,7 @@ use super::digest::{Digest, steps};
 use super::tasks::{Column, terminal_table};
 use super::{INDENT, StatusOutput, attention, deleted_tasks_note, member_table, standby, summary, write_details};
 use crate::cli::color::Style;
+use crate::cli::time::LocalTime;
 use crate::cli::view::View;
 use crate::cli::{pause, stale, time};
 
@@ -31,7 +31,7 @@ pub(super) fn render(
     cluster: &Cluster,
     tasks: Option<&ClusterTasksBody>,
     problems: &[ProblemBody],
-    now: DateTime<FixedOffset>,
+    now: LocalTime,
     view: View,
 ) -> String {
     let mut screen = StatusOutput { text: String::new(), view };
@@ -74,7 +74,7 @@ fn is_clustered(cluster: &Cluster) -> bool {
     cluster.details.as_ref().is_none_or(|details| details.high_availability)
 }
 
-fn write_verdict(screen: &mut StatusOutput, cluster: &Cluster, problems: &[ProblemBody], now: DateTime<FixedOffset>) {
+fn write_verdict(screen: &mut StatusOutput, cluster: &Cluster, problems: &[ProblemBody], now: LocalTime) {
     let (style, verdict) = verdict(cluster, problems);
     let Some(leader) = cluster.leader.as_ref().filter(|_| is_clustered(cluster)) else {
         return screen.line("Cluster", style, &verdict);
@@ -119,7 +119,7 @@ fn verdict(cluster: &Cluster, problems: &[ProblemBody]) -> (Style, String) {
     (style, format!("{name} {state}: {votes}"))
 }
 
-fn write_problems(screen: &mut StatusOutput, problems: &[ProblemBody], now: DateTime<FixedOffset>) {
+fn write_problems(screen: &mut StatusOutput, problems: &[ProblemBody], now: LocalTime) {
     let mut omitted = 0;
     for group in problems.chunk_by(|previous, next| previous.group == next.group) {
         if screen.view.is_brief()

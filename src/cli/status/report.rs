@@ -110,7 +110,7 @@ fn fetch_problems(client: &Client, inputs: AttentionInputs<'_>) -> Vec<ProblemBo
     } else {
         Vec::new()
     };
-    attention::problems(AttentionInputs { definitions: &definitions, ..inputs }, clock::utc())
+    attention::problems(AttentionInputs { definitions: &definitions, ..inputs }, clock::wall())
 }
 
 /// Extracts one health field from each member that reports it.

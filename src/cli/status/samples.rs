@@ -1,6 +1,5 @@
 //! Sample API responses for tests.
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{
     AccessBody, ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member,
     OpenEnum, PerServiceBody, Quorum, StatusSummary,
@@ -9,8 +8,10 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_core::task::report::RunResult;
 use serde_json::json;
 
+use crate::cli::time::LocalTime;
+
 /// Returns a three-member cluster with one member down, and the current time.
-pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
+pub(in crate::cli) fn sample() -> (Cluster, LocalTime) {
     let member = |number: u8, state: &str, since: Option<&str>| Member {
         id: format!("cts-0{number}"),
         service_name: "edge".to_owned(),
@@ -65,7 +66,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
             cluster_version: None,
         }),
     };
-    (cluster, DateTime::parse_from_rfc3339("2026-11-23T04:03:13Z").unwrap())
+    (cluster, LocalTime::sample("2026-11-23T04:03:13Z"))
 }
 
 pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{ActiveRunBody, Activity, ActivityState, ClusterTaskBody, OpenEnum, Progress};
 use quorate_core::task::Trigger;
 use quorate_core::task::report::{RunResult, Status};
@@ -13,6 +12,7 @@ use super::super::time;
 use super::super::view::View;
 use super::digest::Digest;
 use super::{summary, sync};
+use crate::cli::time::LocalTime;
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
 const WAIT_REASON_CHARS_MAX: usize = 28;
@@ -72,7 +72,7 @@ impl Column {
             Self::Enabled => plain(yes_no(task.enabled)),
             Self::RunStatus => status_cell(task),
             Self::LastRun => plain(latest_event.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            Self::Took => plain(latest_event.map_or_else(String::new, |run| format_run_duration(run, now))),
+            Self::Took => plain(latest_event.map_or_else(String::new, format_run_duration)),
             Self::Trigger => plain(latest_event.map_or("", |run| &run.trigger)),
             Self::Where => plain(task.agent.as_deref().unwrap_or("-")),
             Self::Now if task.unplaced.is_some() => sync::with_sync_status(cell(Style::Warn, "waits"), task),
@@ -102,7 +102,7 @@ pub(in crate::cli) fn terminal_table(rows: &[Digest<'_>], verbose_columns: &[Col
 }
 
 /// Adds a note below the last row that explains why the task is out of sync or waiting.
-pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: DateTime<FixedOffset>) {
+pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: LocalTime) {
     if let Some(sync_status) = sync::out_of_sync(task) {
         table.lines(sync::style(sync_status), sync::explain(sync_status, task.next.as_ref(), WIDTH - 4, now));
         if let Some(note) = summary::blocked_note(task) {
@@ -114,7 +114,7 @@ pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now:
 }
 
 /// Returns the reason for waiting if it is too long for a cell.
-fn long_wait_reason(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
+fn long_wait_reason(task: &ClusterTaskBody, now: LocalTime) -> Option<String> {
     let reason =
         (task.activity.state == ActivityState::Waiting && !task.is_held()).then(|| wait_reason(&task.activity, now));
     reason.filter(|text| text.chars().count() > WAIT_REASON_CHARS_MAX)
@@ -142,26 +142,27 @@ fn status_style(status: &OpenEnum<Status>) -> Style {
 }
 
 /// Formats the time at which a run finished.
-pub(in crate::cli) fn format_end_time(run: &ActiveRunBody, now: DateTime<FixedOffset>) -> String {
-    match time::parse(&run.end_time, &now) {
-        Some(at) => format!("{} ({} ago)", time::format_time(at, now), time::format_duration(now - at)),
+pub(in crate::cli) fn format_end_time(run: &ActiveRunBody, now: LocalTime) -> String {
+    match time::parse(&run.end_time) {
+        Some(at) => format!("{} ({} ago)", time::format_time(at, now), time::format_duration(now.timestamp - at)),
         None => "?".to_owned(),
     }
 }
 
 /// The duration of a run.
-pub(in crate::cli) fn format_run_duration(run: &ActiveRunBody, now: DateTime<FixedOffset>) -> String {
-    match (time::parse(&run.start_time, &now), time::parse(&run.end_time, &now)) {
+pub(in crate::cli) fn format_run_duration(run: &ActiveRunBody) -> String {
+    match (time::parse(&run.start_time), time::parse(&run.end_time)) {
         (Some(start), Some(end)) => time::format_elapsed(end - start),
         _ => "?".to_owned(),
     }
 }
 
 /// The reason for waiting, and the time that is left.
-fn wait_reason(activity: &Activity, now: DateTime<FixedOffset>) -> String {
+fn wait_reason(activity: &Activity, now: LocalTime) -> String {
     let reason = activity.why.as_deref().unwrap_or("?");
-    let deadline = activity.until.as_deref().and_then(|text| time::parse(text, &now)).filter(|at| *at > now);
-    let time_left = deadline.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now)));
+    let deadline = activity.until.as_deref().and_then(time::parse).filter(|at| *at > now.timestamp);
+    let time_left =
+        deadline.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now.timestamp)));
     format!("{reason}{time_left}")
 }
 
@@ -174,15 +175,16 @@ pub(super) fn format_progress(progress: &Progress) -> String {
 }
 
 /// The current activity of a task as text.
-fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
-    let parse_time = |text: &Option<String>| text.as_deref().and_then(|text| time::parse(text, &now));
-    let time_until =
-        |text: &Option<String>| parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now));
+fn activity_cell(task: &ClusterTaskBody, now: LocalTime) -> Cell {
+    let parse_time = |text: &Option<String>| text.as_deref().and_then(time::parse);
+    let time_until = |text: &Option<String>| {
+        parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now.timestamp))
+    };
     let activity = &task.activity;
     match activity.state.known() {
         Some(ActivityState::Running) => {
-            let elapsed =
-                parse_time(&activity.since).map_or_else(|| "?".to_owned(), |at| time::format_duration(now - at));
+            let elapsed = parse_time(&activity.since)
+                .map_or_else(|| "?".to_owned(), |at| time::format_duration(now.timestamp - at));
             let remark = activity.why.as_ref().map_or_else(String::new, |reason| format!(", {reason}"));
             let progress_note = activity.progress.as_ref().map_or_else(String::new, format_progress);
             cell(Style::Warn, format!("running for {elapsed}{progress_note}{remark}"))

@@ -10,16 +10,17 @@ use serde_json::json;
 
 use super::samples::{sample, sample_tasks, summary};
 use super::*;
+use crate::cli::time::LocalTime;
 
 /// Renders the status output, with the problems that an agent would derive from these responses.
 pub(super) fn render(
     cluster: &Cluster,
     tasks: &Result<ClusterTasksBody, String>,
-    now: DateTime<FixedOffset>,
+    now: LocalTime,
     view: View,
 ) -> String {
     let tasks = tasks.as_ref().map_err(String::as_str);
-    let problems = problems(AttentionInputs { cluster, tasks, states: Ok(&[]), definitions: &[] }, now.to_utc());
+    let problems = problems(AttentionInputs { cluster, tasks, states: Ok(&[]), definitions: &[] }, now.timestamp);
     layout::render(cluster, tasks.ok(), &problems, now, view)
 }
 

@@ -1,12 +1,12 @@
 //! The `Drift` line of `task show`.
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::DriftBody;
 
 use crate::cli::time;
+use crate::cli::time::LocalTime;
 
 /// Says whether there is drift, and since when.
-pub(super) fn line(drift: &DriftBody, now: DateTime<FixedOffset>) -> String {
+pub(super) fn line(drift: &DriftBody, now: LocalTime) -> String {
     let checked_at = time::display(&drift.checked, now);
     let failure_note = drift
         .error
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn a_check_whose_finding_a_run_has_cleared_is_not_said_to_have_found_none() {
-        let now = DateTime::parse_from_rfc3339("2026-11-23T04:01:00Z").unwrap();
+        let now = LocalTime::sample("2026-11-23T04:01:00Z");
         let line_for = |drift| line(&serde_json::from_value(drift).unwrap(), now);
         let checked = "2026-11-23T03:59:30Z";
         assert_eq!(line_for(json!({"checked": checked})), "none known; last checked at 03:59:30");

@@ -3,7 +3,6 @@
 use clap::Args;
 use quorate_api::bodies::{DefinitionChange, FileDiff, TaskHistory};
 use quorate_api::endpoints::GET_TASK_HISTORY;
-use quorate_base::clock;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -13,6 +12,7 @@ use super::super::table::{Table, plain};
 use super::super::time;
 use super::super::view::View;
 use super::names::single_task_name;
+use crate::cli::time::LocalTime;
 
 /// The maximum number of changes listed per revision.
 const CHANGES_MAX: usize = 10;
@@ -42,10 +42,9 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    let (mut table, now) =
-        (Table::new(&["REVISION", "STATUS", "OUTCOME", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
+    let (mut table, now) = (Table::new(&["REVISION", "STATUS", "OUTCOME", "WHEN", "CAUSE", "BY"]), LocalTime::now());
     for revision in client.deserialize::<TaskHistory>(&value)?.revisions {
-        let created_at = time::parse(&revision.at, &now).map_or(revision.at, |at| time::format_time(at, now));
+        let created_at = time::parse(&revision.at).map_or(revision.at, |at| time::format_time(at, now));
         let row = [
             revision.number.to_string(),
             revision.status.to_string(),

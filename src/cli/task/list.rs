@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, FixedOffset};
 use clap::Args;
 use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
 use quorate_api::endpoints::GET_CLUSTER_TASKS;
-use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 
 use super::{banner, names};
@@ -18,6 +16,7 @@ use crate::cli::status::digest::{Digest, steps};
 use crate::cli::status::tasks::{Column, terminal_table};
 use crate::cli::status::{add_reason, holds, sync};
 use crate::cli::table::{Table, plain};
+use crate::cli::time::LocalTime;
 use crate::cli::view::ViewArgs;
 
 /// Flags of `task list`.
@@ -54,7 +53,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
         }
         return print_stdout(&pretty(&value));
     }
-    let now = clock::wall().fixed_offset();
+    let now = LocalTime::now();
     let view = args.view.detect();
     // When piped, print only the header and one line per task. Explanations go to standard error.
     let is_piped = !view.is_terminal;
@@ -75,7 +74,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
 }
 
 /// Builds the piped task table, with each waiting task's reason below its row.
-pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
+pub(super) fn list_table(tasks: &[ClusterTaskBody], now: LocalTime) -> Table {
     // Whether runs are delegated.
     let delegation_enabled = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
     let mut columns = vec![Column::Task, Column::Enabled, Column::RunStatus, Column::LastRun];

@@ -17,6 +17,7 @@ use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::status::sync;
 use crate::cli::table::WIDTH;
+use crate::cli::time::LocalTime;
 
 /// The long-poll timeout. Short, so that the command can show progress.
 const POLL_TIMEOUT: &str = "1s";
@@ -146,7 +147,7 @@ fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
     };
     let mut lines = vec![clean(&format!("timed out after {}: {goal}", duration::show(args.timeout)))];
     lines.extend(body.unanswered.as_deref().map(clean));
-    let now = clock::wall().fixed_offset();
+    let now = LocalTime::now();
     for task in body.tasks.iter().filter(|task| !task.done) {
         lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
         // A guard's advice includes that of an obstacle which must clear first.

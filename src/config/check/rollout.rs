@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Rollout;
 use quorate_core::definition::duration::show;
 use quorate_core::rollout::{RolloutBlocks, Target, Window};
+use quorate_core::time;
 use serde::Serialize;
 
 /// Three openings are enough to show how a window recurs.
@@ -54,8 +56,11 @@ impl BlocksSummary {
             check: blocks.checks.get(name).cloned(),
         };
         let openings = |window: &Window| {
-            let upcoming = window.openings(clock::wall().to_utc()).take(OPENINGS_SHOWN);
-            upcoming.map(|[from, until]| Opening { from: format_time(from), until: format_time(until) }).collect()
+            let upcoming = window.openings(clock::wall()).take(OPENINGS_SHOWN);
+            let zone = window.cron.zone_or(&time::UTC);
+            upcoming
+                .map(|(from, until)| Opening { from: format_time(from, zone), until: format_time(until, zone) })
+                .collect()
         };
         Self {
             targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(name, it))).collect_map(),
@@ -84,15 +89,13 @@ impl BlocksSummary {
 
 impl RolloutSummary {
     pub(super) fn new(rollout: &Rollout, blocks: &RolloutBlocks) -> Self {
-        let describe_next_opening = |_| match blocks
-            .task_windows(rollout)
-            .blocked_at(clock::wall().to_utc())
-            .map(|it| it.until.filter(|_| it.is_exact))
-        {
-            None => "now".to_owned(),
-            Some(None) => "none".to_owned(),
-            Some(Some(at)) => format_time(at.with_timezone(&Local).fixed_offset()),
-        };
+        let describe_next_opening =
+            |_| match blocks.task_windows(rollout).blocked_at(clock::wall()).map(|it| it.until.filter(|_| it.is_exact))
+            {
+                None => "now".to_owned(),
+                Some(None) => "none".to_owned(),
+                Some(Some(at)) => format_time(at, clock::zone()),
+            };
         Self { keys: rollout.clone(), next_opening: rollout.windows().next().map(describe_next_opening) }
     }
 
@@ -102,6 +105,6 @@ impl RolloutSummary {
     }
 }
 
-fn format_time(at: DateTime<FixedOffset>) -> String {
-    at.to_rfc3339_opts(SecondsFormat::Secs, false)
+fn format_time(at: Timestamp, zone: &TimeZone) -> String {
+    format!("{:.0}", time::in_zone(at, zone))
 }

@@ -202,7 +202,7 @@ impl TaskSummary {
                 .map_or_else(|| "none".to_owned(), |buffer| format!("{} to {}", show(buffer.min), show(buffer.max))),
             rollout: RolloutSummary::new(&task.run.rollout, &settings.blocks),
             run_on: task.run.run_on.clone(),
-            schedule: Upcoming::for_task(task, local_zone, &clock::wall()),
+            schedule: Upcoming::for_task(task, local_zone, &clock::local()),
         }
     }
 }

@@ -141,10 +141,10 @@ pub(crate) fn warn_ineffective_rollout(
 ) {
     let blocked_period = blocks
         .task_windows(&spec.run.rollout)
-        .blocked_at(clock::wall().to_utc())
+        .blocked_at(clock::wall())
         .filter(|blocked_period| !blocked_period.is_exact);
     if let Some((blocked_period, key)) = blocked_period.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
-        let date_suffix = blocked_period.until.map_or_default(|until| format!(" before {}", until.date_naive()));
+        let date_suffix = blocked_period.until.map_or_default(|until| format!(" before {}", until.strftime("%F")));
         let warning =
             Diagnostic::agent_warning(format!("the windows of task {} have no opening{date_suffix}", spec.name));
         let help = "check the window schedules; `never_in` takes precedence over `only_in`";

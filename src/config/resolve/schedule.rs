@@ -33,7 +33,7 @@ pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut
 pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Diagnostics) -> Option<Cron> {
     let schedule =
         Cron::in_zone(&cron.value, zone).inspect_err(|error| problems.add(cron_diagnostic(cron, error))).ok()?;
-    for lint in schedule_warnings(&schedule, &clock::wall()) {
+    for lint in schedule_warnings(&schedule, &clock::local()) {
         let warning = Diagnostic::warning(format!("the schedule {:?} {}", cron.value, lint.message));
         problems.add(warning.at(&cron.span, "interpreted as in CTS").help(lint.help));
     }
@@ -68,7 +68,9 @@ fn zone_advice(configured: &str) -> String {
             zone.name()
         );
     }
-    let place_names: Vec<&str> = Zone::names().filter(|name| name.contains('/') && !has_digit(name)).collect();
+    let names = Zone::names();
+    let place_names: Vec<&str> =
+        names.iter().map(String::as_str).filter(|name| name.contains('/') && !has_digit(name)).collect();
     let configured = configured.get(..64).unwrap_or(configured).replace(' ', "_");
     let city = |name: &str| name.rsplit('/').next().map(str::to_ascii_lowercase);
     let same_city = place_names.iter().copied().find(|name| city(name) == city(&configured));
@@ -125,7 +127,10 @@ mod tests {
             let advice = zone_advice(configured);
             let name = advice.strip_prefix("did you mean \"")?.split('"').next()?;
             // In January 2026.
-            Some(Zone::from_name(name).unwrap().offset(1_768_000_000) / 3600)
+            Some(
+                Zone::from_name(name).unwrap().rules().to_offset(jiff::Timestamp::constant(1_768_000_000, 0)).seconds()
+                    / 3600,
+            )
         };
         for (configured, hours) in
             [("GMT+8", 8), ("utc-5", -5), ("+02:00", 2), ("UTC +1000", 10), ("New York", -5), ("Europe/Berln", 1)]

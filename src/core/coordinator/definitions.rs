@@ -65,7 +65,7 @@ pub(super) fn uses_local_config(state: &State) -> bool {
 /// Returns the leader identity and timestamp for a registry change.
 pub(super) fn leader_info(state: &State) -> LeaderInfo {
     let agents = state.term.definitions.agents.clone();
-    let at = state.time.wall.timestamp();
+    let at = state.time.wall.as_second();
     let (instance, _) = local_process(&state.view);
     let epoch = state.recorder.epoch().unwrap_or_default().0;
     let origin = RevisionOrigin { agent: agents.leader.clone(), instance, epoch, at, cause: RevisionCause::First };

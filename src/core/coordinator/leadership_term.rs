@@ -569,7 +569,7 @@ fn carry_out(decisions: Vec<EligibilityDecision>, state: &mut State) {
             EligibilityDecision::MarkIneligible(member) => {
                 let cause = state.eligibility.drawback(&member).map_or_default(|it| format!(", because it {it}"));
                 warn!(%member, "member marked ineligible{cause}; other voters take precedence for leadership");
-                state.recorder.write([INELIGIBLE.put(member.as_str(), &state.time.wall.timestamp())]);
+                state.recorder.write([INELIGIBLE.put(member.as_str(), &state.time.wall.as_second())]);
             }
             EligibilityDecision::MarkEligible(member) => {
                 info!(%member, "member is eligible for leadership again");

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
@@ -40,13 +41,15 @@ pub struct Time {
     /// The clock reading for leases and timers.
     pub now: Now,
     /// The wall-clock time, for schedules and display.
-    pub wall: DateTime<Local>,
+    pub wall: Timestamp,
+    /// This agent's time zone, for schedules that specify none.
+    pub zone: &'static TimeZone,
 }
 
 impl Time {
     /// Converts to the scheduler's time type.
     pub(super) fn moment(self) -> task::Moment {
-        task::Moment { mono: self.now.mono, wall: self.wall }
+        task::Moment { mono: self.now.mono, wall: self.wall, zone: self.zone }
     }
 }
 
@@ -292,7 +295,7 @@ pub struct CancellationReport {
     /// The ID of the canceled run.
     pub run: RunId,
     /// When the scheduler decided to start the run.
-    pub start_time: DateTime<Local>,
+    pub start_time: Timestamp,
     /// What triggered the run.
     pub trigger: String,
     /// The caller that canceled the run.
@@ -371,7 +374,7 @@ impl ChangeError {
         let may_force = obstacle.kind.waiver() == Waiver::Force;
         let hint = if may_force { " (or bypass it once with -force; in the API: force=true)" } else { "" };
         let opens_at = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
-        let window_hint = opens_at.map_or_default(|at| format!(". The window next opens at {at}"));
+        let window_hint = opens_at.map_or_default(|at| at.strftime(". The window next opens at %F %T UTC").to_string());
         Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{window_hint}{hint}"))
     }
 

@@ -99,7 +99,7 @@ impl Attempt {
         let task = &start.run_name;
         let run = start.run;
         let trigger = start.trigger.as_str().to_owned();
-        let started_at = start.start_time(state.time.wall).timestamp_micros();
+        let started_at = start.start_time(state.time.wall).as_microsecond();
         let agent = executor.as_ref().map_or(&state.settings.local_id, |process| &process.id).clone();
         let entry = JournalEntry {
             start: Some(JournalStart { trigger, at: started_at, is_non_applying: !start.kind.applies() }),

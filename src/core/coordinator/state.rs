@@ -331,7 +331,7 @@ impl State {
         {
             self.registry.mark_changed(task);
         }
-        if self.term.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
+        if self.term.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.as_millisecond()) {
             return;
         }
         if let HoldChange::Place(hold) = change {

@@ -55,7 +55,7 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
     }
     let mut workspace = workspace_record(&spec.name, state);
     // A run starts only after all earlier runs of its task have exited (I9).
-    workspace.usage.record_unclean_exit(state.time.wall.timestamp_millis());
+    workspace.usage.record_unclean_exit(state.time.wall.as_millisecond());
     Some(Arc::new(workspace))
 }
 
@@ -179,7 +179,7 @@ pub(super) fn record_lost_apply(task: &TaskName, run: RunId, agent: &MemberId, s
     }
     // A later lock must not be attributed to the lost run while the task is held (W6).
     if let Some(mut workspace) = state.term.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
-        workspace.usage.record_unclean_exit(state.time.wall.timestamp_millis());
+        workspace.usage.record_unclean_exit(state.time.wall.as_millisecond());
         store(task, workspace, state);
     }
     state.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
@@ -195,7 +195,7 @@ pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
     }
     if record.warnings.missing_permission.is_some() && !state.term.is_denied_search_dismissed {
         state.term.is_denied_search_dismissed = true;
-        state.recorder.write([records::DENIED_SEARCH_DISMISSED.put("", &state.time.wall.timestamp())]);
+        state.recorder.write([records::DENIED_SEARCH_DISMISSED.put("", &state.time.wall.as_second())]);
         for (task, warnings) in state.term.search_warnings.clone().iter() {
             publish_warnings(task, warnings.clone(), state);
         }

@@ -31,7 +31,7 @@
 //! `croner` 5.1.3 drops a skipped time if the gap ends on a day that does not match, such as `30 23 * * SAT` in
 //! `America/Nuuk` on March 27, 2027. It also differs from CTS: it rejects `0 0 * * SUNDAY`, counts the year step in
 //! `0 0 1 1 * */3` from 0 instead of 1970, and matches every day for `0 0 14 * 5,*`. An adapter that translates the
-//! fields and implements chrono's `TimeZone` for [`Zone`] exceeds 100 lines, without the warnings or a DST fix.
+//! fields and the time zones exceeds 100 lines, without the warnings or a DST fix.
 
 mod calendar;
 mod field;
@@ -42,10 +42,11 @@ mod warnings;
 mod zone;
 
 use std::fmt;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::str::FromStr;
 
-use chrono::{DateTime, FixedOffset, Offset as _, TimeZone};
+use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Timestamp};
 
 use calendar::Calendar;
 pub use field::weekdays_that_cts_misreads;
@@ -53,8 +54,11 @@ pub use upcoming::Upcoming;
 pub use warnings::{ScheduleWarning, convert_seconds_first, schedule_warnings};
 pub use zone::Zone;
 
-/// One day in seconds. No time zone has shifted by more than a day, or twice within one.
-const SECONDS_PER_DAY: i64 = 24 * 60 * 60;
+use crate::time::UTC;
+
+/// No time zone has shifted by more than a day, or twice within one.
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
 /// Why a cron expression is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -132,66 +136,47 @@ impl Cron {
     /// Returns a value that is the same for two spellings of a schedule, or of its time zone. The zone is represented by
     /// its daily offsets in one fixed year, so that the value does not depend on when it is computed. Local time counts as UTC.
     pub(crate) fn resolved(&self) -> impl serde::Serialize {
-        const START_OF_2026: i64 = 1_767_225_600;
-        let offsets = (0..365).map(|day| self.offset(&chrono::Utc, START_OF_2026 + day * SECONDS_PER_DAY));
+        const START_OF_2026: Timestamp = Timestamp::constant(1_767_225_600, 0);
+        let offsets = (0..365).map(|day| self.zone_or(&UTC).to_offset(START_OF_2026 + DAY * day).seconds());
         (&self.calendar, offsets.collect::<Vec<_>>())
     }
 
-    /// Returns the first scheduled time after `after`, if any. The time zone of `after` is used as local time.
-    pub fn next_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        let local_zone = after.timezone();
-        let next = self.next(after.timestamp(), &|at| self.offset(&local_zone, at))?;
-        Some(DateTime::from_timestamp(next, 0)?.with_timezone(&local_zone))
+    /// Returns the schedule's time zone, or `local_zone` if it has none.
+    pub fn zone_or<'a>(&'a self, local_zone: &'a TimeZone) -> &'a TimeZone {
+        self.zone.as_ref().map_or(local_zone, Zone::rules)
     }
 
-    /// Returns all scheduled times after `after`, in the schedule's time zone.
-    pub fn times_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> impl Iterator<Item = DateTime<FixedOffset>> {
-        std::iter::successors(self.next_after(after), |at| self.next_after(at)).map(|at| self.to_schedule_zone(&at))
+    /// Returns all scheduled times after `after`.
+    pub fn times_after(&self, after: Timestamp, local_zone: &TimeZone) -> impl Iterator<Item = Timestamp> {
+        std::iter::successors(self.next_after(after, local_zone), |at| self.next_after(*at, local_zone))
     }
 
-    /// Converts a time to the schedule's time zone.
-    pub fn to_schedule_zone<Tz: TimeZone>(&self, at: &DateTime<Tz>) -> DateTime<FixedOffset> {
-        let offset = self.offset(&at.timezone(), at.timestamp()).try_into().ok().and_then(FixedOffset::east_opt);
-        offset.map_or_else(|| at.fixed_offset(), |offset| at.with_timezone(&offset))
-    }
-
-    /// Returns the schedule's UTC offset at `timestamp`, in seconds.
-    fn offset(&self, local_zone: &impl TimeZone, timestamp: i64) -> i64 {
-        let local_offset = || {
-            let at = DateTime::from_timestamp(timestamp, 0).unwrap_or_default().naive_utc();
-            local_zone.offset_from_utc_datetime(&at).fix().local_minus_utc()
-        };
-        i64::from(self.zone.as_ref().map_or_else(local_offset, |zone| zone.offset(timestamp)))
-    }
-
-    /// Finds the next scheduled time by stepping through offset transitions. Only looks up the offset at an instant,
-    /// which is never ambiguous. Times are in Unix seconds.
-    fn next(&self, after: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
+    /// Returns the first scheduled time after `after`, if any. The search steps through the zone's transitions, and only
+    /// looks up the offset at an instant, which is never ambiguous.
+    pub fn next_after(&self, after: Timestamp, local_zone: &TimeZone) -> Option<Timestamp> {
+        let zone = self.zone_or(local_zone);
         let has_fixed_hours = !self.calendar.matches_every_hour();
-        let mut search_start = after + 1;
-        let mut offset = offset_at(after);
+        let mut search_start = Timestamp::from_second(after.as_second() + 1).ok()?;
+        let mut offset = zone.to_offset(after);
         loop {
-            let local = DateTime::from_timestamp(search_start + offset, 0)?.naive_utc();
-            let local = self.calendar.at_or_after(local)?.and_utc().timestamp();
-            let candidate = local - offset;
-            let search_end = (local - offset).min(search_start + SECONDS_PER_DAY);
-            if let Some(transition) = first_transition(search_start..=search_end, offset, offset_at) {
+            let local = self.calendar.at_or_after(offset.to_datetime(search_start))?;
+            let candidate = offset.to_timestamp(local).ok()?;
+            let search_end = candidate.min(search_start + DAY);
+            if let Some(transition) = first_transition(zone, search_start, search_end, offset) {
                 search_start = transition;
-                offset = offset_at(transition);
-                if has_fixed_hours && local < transition + offset {
+                offset = zone.to_offset(transition);
+                if has_fixed_hours && local < offset.to_datetime(transition) {
                     return Some(transition);
                 }
             } else if candidate > search_end {
                 // Only transitions in the two days before the scheduled time matter.
-                search_start = search_end.max(candidate - 2 * SECONDS_PER_DAY);
-                offset = offset_at(search_start);
+                search_start = search_end.max(candidate - DAY * 2);
+                offset = zone.to_offset(search_start);
+            } else if has_fixed_hours && zone.to_timestamp(local).ok()? < candidate {
+                // This is the second occurrence of a repeated time.
+                search_start = candidate + SECOND;
             } else {
-                let earlier_offset = offset_at(candidate - SECONDS_PER_DAY);
-                let is_repeated_time = earlier_offset > offset && offset_at(local - earlier_offset) == earlier_offset;
-                if !(has_fixed_hours && is_repeated_time) {
-                    return Some(candidate);
-                }
-                search_start = candidate + 1;
+                return Some(candidate);
             }
         }
     }
@@ -211,15 +196,8 @@ impl FromStr for Cron {
     }
 }
 
-/// Returns the first second at which the UTC offset differs from `offset`. `range` spans at most a day.
-fn first_transition(range: RangeInclusive<i64>, offset: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
-    let (mut first, mut last) = range.into_inner();
-    if offset_at(last) == offset {
-        return None;
-    }
-    while first < last {
-        let middle = first + (last - first) / 2;
-        if offset_at(middle) == offset { first = middle + 1 } else { last = middle }
-    }
-    Some(first)
+/// Returns the first second from `start` to `end` at which the zone's offset differs from `offset`.
+fn first_transition(zone: &TimeZone, start: Timestamp, end: Timestamp, offset: Offset) -> Option<Timestamp> {
+    let mut transitions = zone.following(start - SECOND).take_while(|transition| transition.timestamp() <= end);
+    transitions.find(|transition| transition.offset() != offset).map(|transition| transition.timestamp())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_proto::MemberId;
 
 /// A kind of problem, most urgent first.
@@ -81,7 +81,7 @@ impl Problem {
     }
 
     pub(super) fn of_certificate(member: &MemberId, expiry: i64) -> Self {
-        let date = DateTime::from_timestamp(expiry, 0).unwrap_or_default().format("%Y-%m-%d %H:%M UTC");
+        let date = Timestamp::from_second(expiry).unwrap_or_default().strftime("%Y-%m-%d %H:%M UTC");
         Self::of_member(
             ProblemKind::Certificate,
             member,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::task::{Obstacle, ObstacleKind, TaskName};
@@ -25,19 +25,19 @@ pub struct Pause {
 
 impl Pause {
     /// Creates a pause that expires at `until`, if set.
-    pub fn new(by: String, reason: String, since: DateTime<Utc>, until: Option<DateTime<Utc>>) -> Self {
-        let (since, until) = (since.timestamp_millis(), until.map(|until| until.timestamp_millis()));
+    pub fn new(by: String, reason: String, since: Timestamp, until: Option<Timestamp>) -> Self {
+        let (since, until) = (since.as_millisecond(), until.map(Timestamp::as_millisecond));
         Self { by, reason, since, until, forced: BTreeMap::new() }
     }
 
     /// Returns when the pause started.
-    pub fn since(&self) -> DateTime<Utc> {
-        DateTime::from_timestamp_millis(self.since).unwrap_or_default()
+    pub fn since(&self) -> Timestamp {
+        Timestamp::from_millisecond(self.since).unwrap_or_default()
     }
 
     /// Returns when the pause expires, by the leader's clock.
-    pub fn until(&self) -> Option<DateTime<Utc>> {
-        self.until.and_then(DateTime::from_timestamp_millis)
+    pub fn until(&self) -> Option<Timestamp> {
+        self.until.and_then(|millis| Timestamp::from_millisecond(millis).ok())
     }
 
     /// Returns the obstacle that the pause imposes on every task.
@@ -45,7 +45,7 @@ impl Pause {
         let text = format!("the cluster is {}", self.describe());
         match self.until() {
             Some(expiry) => {
-                ObstacleKind::Paused.until(expiry.into(), format!("{text}; run `quorate resume` to resume earlier"))
+                ObstacleKind::Paused.until(expiry, format!("{text}; run `quorate resume` to resume earlier"))
             }
             None => ObstacleKind::Paused.cleared_by("quorate resume", text),
         }
@@ -53,7 +53,7 @@ impl Pause {
 
     /// Describes who paused the cluster, until when and why, worded to follow "the cluster is".
     pub fn describe(&self) -> String {
-        let until = self.until().map(|until| format!(" until {}", until.to_rfc3339_opts(SecondsFormat::Secs, true)));
+        let until = self.until().map(|until| format!(" until {until:.0}"));
         let colon = if self.reason.is_empty() { "" } else { ": " };
         format!("paused by {}{}{colon}{}", self.by, until.unwrap_or_default(), self.reason)
     }

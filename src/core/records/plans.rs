@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
@@ -81,7 +81,7 @@ impl PlanRecord {
         let id = self.run;
         PlanView {
             id,
-            created_at: DateTime::from_timestamp_micros(self.created_at_micros).unwrap_or_default(),
+            created_at: Timestamp::from_microsecond(self.created_at_micros).unwrap_or_default(),
             agent: self.agent.clone(),
             epoch: self.epoch,
             trigger: self.trigger.clone(),
@@ -130,7 +130,7 @@ pub struct PlanView {
     /// The run that generated the plan.
     pub id: RunId,
     /// When the plan was generated.
-    pub created_at: DateTime<Utc>,
+    pub created_at: Timestamp,
     /// The agent that generated the plan.
     pub agent: String,
     /// The epoch in which the plan was generated.

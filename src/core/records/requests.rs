@@ -1,6 +1,6 @@
 //! Persisted operator requests to run a task, cancel a run, or step down.
 
-use chrono::{DateTime, Local, TimeZone};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Caller;
@@ -76,8 +76,8 @@ impl Cancellation {
             previous_run: cancelling.previous_run,
             epoch: event.epoch,
             trigger: event.trigger.clone(),
-            started_at: event.start_time.timestamp_micros(),
-            cancelled_at: event.end_time.timestamp_micros(),
+            started_at: event.start_time.as_microsecond(),
+            cancelled_at: event.end_time.as_microsecond(),
             by: Requester { address: caller.address, agent: caller.agent, identity },
             text: event.error.clone().unwrap_or_default(),
             watched_hash: cancelling.watched_data_hash,
@@ -105,8 +105,8 @@ impl Cancellation {
     }
 }
 
-fn from_unix_micros(micros: i64) -> DateTime<Local> {
-    Local.timestamp_micros(micros).single().unwrap_or_default()
+fn from_unix_micros(micros: i64) -> Timestamp {
+    Timestamp::from_microsecond(micros).unwrap_or_default()
 }
 
 /// A request for a leader to step down.

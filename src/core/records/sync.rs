@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::report::RunResult;
 use crate::task::stale_runs::StaleRuns;
-use crate::task::sync::{SyncState, Timestamp, Warning};
+use crate::task::sync::{StoredTime, SyncState, Warning};
 use crate::task::{DesiredState, RevisionKey, RunId, SavedHistory, SyncDifference};
 
 /// A task's stored sync status. Undocumented fields mirror [`SyncState`].
@@ -22,7 +22,7 @@ pub struct SyncRecord {
     watched_data_hash: u64,
     #[serde(skip_serializing_if = "is_default")]
     #[serde(rename = "since")]
-    differs_since: Option<Timestamp>,
+    differs_since: Option<StoredTime>,
     /// Whether something other than `watched_data_hash` differs.
     #[serde(skip_serializing_if = "is_default")]
     needs_run: bool,
@@ -31,10 +31,10 @@ pub struct SyncRecord {
     success: Option<SuccessRecord>,
     #[serde(skip_serializing_if = "is_default")]
     #[serde(rename = "obstructed")]
-    blocked_since: Option<Timestamp>,
+    blocked_since: Option<StoredTime>,
     #[serde(skip_serializing_if = "is_default")]
     #[serde(rename = "counts_from")]
-    warn_timer_start: Option<Timestamp>,
+    warn_timer_start: Option<StoredTime>,
     /// Whether an operator may have edited the Terraform state since the last successful run.
     #[serde(skip_serializing_if = "is_default")]
     is_state_edited: bool,
@@ -63,7 +63,7 @@ struct SuccessRecord {
     chain_instances: Option<u64>,
     /// A scheduled time that passed after the successful run.
     #[serde(skip_serializing_if = "is_default")]
-    later_tick: Option<Timestamp>,
+    later_tick: Option<StoredTime>,
 }
 
 impl SyncRecord {

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
+use jiff::Timestamp;
 
 use crate::definition::Cron;
+use crate::time::UTC;
 
 /// The maximum number of openings to search for an allowed time, because `never_in` may cover all of them.
 const MAX_SEARCH_STEPS: usize = 2_000;
@@ -20,17 +21,15 @@ pub struct Window {
 }
 
 impl Window {
-    /// Returns the start and end of the current and future openings as of `at`, in the window's time zone.
-    pub fn openings(&self, at: DateTime<Utc>) -> impl Iterator<Item = [DateTime<FixedOffset>; 2]> {
-        let spans = std::iter::successors(self.next_opening(at), |(_, end)| self.next_opening(*end));
-        spans.map(|(start, end)| [start, end].map(|time| self.cron.to_schedule_zone(&time)))
+    /// Returns the start and end of the current and future openings as of `at`.
+    pub fn openings(&self, at: Timestamp) -> impl Iterator<Item = (Timestamp, Timestamp)> {
+        std::iter::successors(self.next_opening(at), |(_, end)| self.next_opening(*end))
     }
 
     /// Returns the first opening that closes after `at`.
-    fn next_opening(&self, at: DateTime<Utc>) -> Option<(DateTime<Utc>, DateTime<Utc>)> {
-        let duration = TimeDelta::from_std(self.duration).ok()?;
-        let start = self.cron.next_after(&at.checked_sub_signed(duration)?)?;
-        Some((start, start.checked_add_signed(duration)?))
+    fn next_opening(&self, at: Timestamp) -> Option<(Timestamp, Timestamp)> {
+        let start = self.cron.next_after(at.checked_sub(self.duration).ok()?, &UTC)?;
+        Some((start, start.checked_add(self.duration).ok()?))
     }
 }
 
@@ -47,14 +46,14 @@ pub struct ClosedWindow {
     /// A human-readable reason that identifies the window.
     pub reason: String,
     /// The earliest time at which the task might apply, or `None` if it never can.
-    pub until: Option<DateTime<Utc>>,
+    pub until: Option<Timestamp>,
     /// Whether the task may apply at `until`. If `false`, the search gave up at that time.
     pub is_exact: bool,
 }
 
 impl TaskWindows<'_> {
     /// Returns why the task may not apply at `now`, or `None` if it may.
-    pub fn blocked_at(&self, now: DateTime<Utc>) -> Option<ClosedWindow> {
+    pub fn blocked_at(&self, now: Timestamp) -> Option<ClosedWindow> {
         let reason = match self.active_blackout(now) {
             Some((name, _)) => format!("the task never applies in window '{name}', which is open"),
             None if self.allowed_from(now) == Some(now) => return None,
@@ -77,13 +76,13 @@ impl TaskWindows<'_> {
     }
 
     /// When one of the windows next opens or closes.
-    pub fn next_change(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    pub fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
         let spans = self.only_in.iter().chain(&self.never_in).filter_map(|(_, window)| window.next_opening(now));
         spans.map(|(start, end)| if start > now { start } else { end }).min()
     }
 
     /// Returns the first time at or after `at` that `only_in` allows.
-    fn allowed_from(&self, at: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    fn allowed_from(&self, at: Timestamp) -> Option<Timestamp> {
         if self.only_in.is_empty() {
             return Some(at);
         }
@@ -91,7 +90,7 @@ impl TaskWindows<'_> {
     }
 
     /// Returns a `never_in` window that is open at `at`, and when it closes.
-    fn active_blackout(&self, at: DateTime<Utc>) -> Option<(&String, DateTime<Utc>)> {
+    fn active_blackout(&self, at: Timestamp) -> Option<(&String, Timestamp)> {
         let spans = self.never_in.iter().filter_map(|(name, window)| Some((*name, window.next_opening(at)?)));
         spans.filter(|(_, (start, _))| *start <= at).map(|(name, (_, end))| (name, end)).max_by_key(|(_, end)| *end)
     }
@@ -129,7 +128,7 @@ mod tests {
         assert_eq!(closed(&[], &["past"], now), None);
     }
 
-    fn time(text: &str) -> DateTime<Utc> {
+    fn time(text: &str) -> Timestamp {
         text.parse().unwrap()
     }
 

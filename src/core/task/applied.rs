@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::sync::Timestamp;
+use super::sync::StoredTime;
 use super::{Attempts, InputHashes, RunId};
 use crate::definition::{Data, Fingerprint, Instance, hashed_name};
 use crate::revision::RevisionId;
@@ -38,7 +38,7 @@ pub(crate) struct DesiredState {
     /// A hash of the instances that other tasks in the chain wait for.
     pub(crate) chain_instances: Option<u64>,
     /// The latest scheduled time that was not skipped.
-    pub(crate) tick: Option<Timestamp>,
+    pub(crate) tick: Option<StoredTime>,
 }
 
 /// Everything that triggers a task now.
@@ -121,7 +121,7 @@ pub(super) struct AttemptBasis {
     pub(super) input_hashes: Option<Arc<InputHashes>>,
     /// The time of the first change after the attempt started. If the attempt succeeds, the task is out of sync from
     /// that time.
-    pub(super) outdated_since: Option<Timestamp>,
+    pub(super) outdated_since: Option<StoredTime>,
     /// Whether the attempt started after every known stale run exited, so that its success repairs their changes.
     pub(super) follows_stale_runs: bool,
 }

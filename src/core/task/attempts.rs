@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::applied::InstanceResults;
 use super::input_changes::AttemptInputs;
@@ -37,14 +37,14 @@ enum FinishedAttempts {
     #[default]
     None,
     /// The instances of the attempts are known. A plan-only attempt adds none.
-    Known { first_started_at: DateTime<Local>, results: Vec<InstanceResults> },
+    Known { first_started_at: Timestamp, results: Vec<InstanceResults> },
     /// The attempts may have had any instances.
-    Unknown { first_started_at: DateTime<Local> },
+    Unknown { first_started_at: Timestamp },
 }
 
 impl Attempts {
     /// Returns when the first finished attempt started.
-    pub(super) fn first_started_at(&self) -> Option<DateTime<Local>> {
+    pub(super) fn first_started_at(&self) -> Option<Timestamp> {
         match self.finished {
             FinishedAttempts::None => None,
             FinishedAttempts::Known { first_started_at, .. } | FinishedAttempts::Unknown { first_started_at } => {
@@ -103,7 +103,7 @@ impl Attempts {
     }
 
     /// Adds an attempt that may have applied some of these instances.
-    pub(super) fn add_partial(&mut self, started_at: DateTime<Local>, instances: Option<InstanceResults>) {
+    pub(super) fn add_partial(&mut self, started_at: Timestamp, instances: Option<InstanceResults>) {
         self.add_unapplied(started_at);
         let FinishedAttempts::Known { first_started_at, results } = &mut self.finished else { return };
         match instances {
@@ -114,7 +114,7 @@ impl Attempts {
     }
 
     /// Adds an attempt that applied none of its instances.
-    fn add_unapplied(&mut self, started_at: DateTime<Local>) {
+    fn add_unapplied(&mut self, started_at: Timestamp) {
         if self.finished == FinishedAttempts::None {
             self.finished = FinishedAttempts::Known { first_started_at: started_at, results: Vec::new() };
         }

@@ -1,11 +1,11 @@
 //! Collects a task's triggers and compares them with what the task has applied.
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::applied::{AttemptBasis, InstanceResults, Triggers};
 use super::obstacle::WaitKind;
 use super::sources::Sources;
-use super::sync::Timestamp;
+use super::sync::StoredTime;
 use super::task_state::{Moment, TaskState};
 use super::{DesiredState, SyncDifference, Trigger, guards};
 use crate::definition::spec::Condition;
@@ -24,7 +24,7 @@ impl SyncCheck<'_> {
     /// Determines whether a task is in sync and, if not, since when.
     pub(super) fn update(self, task_state: &mut TaskState, at: Moment) {
         if task_state.is_schedule_blocked()
-            && let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at.wall)
+            && let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at)
         {
             task_state.record_tick(tick);
         }
@@ -45,7 +45,7 @@ impl SyncCheck<'_> {
             if self.sources.order.kept_attempt(&task_state.definition.spec.name, run.id).is_some() {
                 basis.outdated_since = task_state.history.saved().sync.differs_since;
             } else if has_upstream_trigger || triggers.changed_since(basis.desired).is_some() {
-                basis.outdated_since.get_or_insert(Timestamp::from_time(at.wall));
+                basis.outdated_since.get_or_insert(StoredTime::from_time(at.wall));
             } else {
                 basis.outdated_since = None;
             }
@@ -170,14 +170,14 @@ impl SyncCheck<'_> {
 }
 
 /// Compares the task with what it has applied, and records when a difference or an obstacle first put it out of sync.
-fn record_difference(task_state: &mut TaskState, triggers: &Triggers, now: DateTime<Local>) {
+fn record_difference(task_state: &mut TaskState, triggers: &Triggers, now: Timestamp) {
     let difference = task_state.applied().compare(triggers);
     let started_at = match difference {
-        Some(SyncDifference::Attempt) => task_state.history.attempts().first_started_at().map(Timestamp::from_time),
+        Some(SyncDifference::Attempt) => task_state.history.attempts().first_started_at().map(StoredTime::from_time),
         Some(SyncDifference::Tick) => triggers.desired.tick,
         _ => None,
     };
-    let now = Timestamp::from_time(now);
+    let now = StoredTime::from_time(now);
     let is_blocked = task_state.obstacles.iter().any(|it| it.kind.wait_kind() == WaitKind::OutOfSync);
     // Until the sources respond, a new leader cannot tell whether a difference or a source failure has cleared.
     let has_results = triggers.desired.watched_data_hash.is_some();

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use chrono::{DateTime, Local, SubsecRound};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::report::RunEvent;
+use super::sync::StoredTime;
 use crate::extensible;
 use crate::resource_changes::ResourceChanges;
 use crate::task::RunId;
@@ -16,7 +17,7 @@ pub struct DriftState {
     /// When the check finished.
     #[serde(with = "extensible::time")]
     #[serde(rename = "checked")]
-    pub checked_at: DateTime<Local>,
+    pub checked_at: Timestamp,
     /// The detected drift, if any.
     #[serde(rename = "found")]
     pub detected: Option<DetectedDrift>,
@@ -34,7 +35,7 @@ pub struct Correction {
     pub run: RunId,
     /// When it finished.
     #[serde(with = "extensible::time")]
-    pub at: DateTime<Local>,
+    pub at: Timestamp,
 }
 
 /// Drift that a check detected.
@@ -42,7 +43,7 @@ pub struct Correction {
 pub struct DetectedDrift {
     /// When the drift was first detected.
     #[serde(with = "extensible::time")]
-    pub since: DateTime<Local>,
+    pub since: Timestamp,
     /// The last check that detected the drift. Its log contains the full plan.
     pub run: RunId,
     /// A human-readable description.
@@ -57,10 +58,10 @@ impl DriftState {
         previous: Option<&Self>,
         check_result: Result<Option<String>, String>,
         run: RunId,
-        at: DateTime<Local>,
+        at: Timestamp,
     ) -> Self {
         // Truncate to the stored precision, so that the next leader reports the same time.
-        let at = at.trunc_subsecs(6);
+        let at = StoredTime::from_time(at).time();
         let previous_drift = previous.and_then(|previous| previous.detected.clone());
         let (detected, error) = match check_result {
             Ok(None) => (None, None),
@@ -76,20 +77,20 @@ impl DriftState {
     /// Records that the resources match their definition after this run, which corrects any detected drift.
     pub(super) fn record_correction(&mut self, run: &RunEvent) {
         if self.detected.take().is_some() {
-            self.corrected = Some(Correction { run: run.id, at: run.end_time.trunc_subsecs(6) });
+            self.corrected = Some(Correction { run: run.id, at: StoredTime::from_time(run.end_time).time() });
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use chrono::TimeDelta;
+    use jiff::{SignedDuration, Timestamp};
 
     use super::*;
 
     #[test]
     fn drift_keeps_its_first_detection_time_until_it_clears() {
-        let at = |seconds| DateTime::<Local>::from(DateTime::UNIX_EPOCH) + TimeDelta::seconds(seconds);
+        let at = |seconds| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(seconds);
         let run = RunId::from_u128;
         let first = DriftState::after_check(None, Ok(Some("one".to_owned())), run(1), at(1));
         let second = DriftState::after_check(Some(&first), Ok(Some("two".to_owned())), run(2), at(2));

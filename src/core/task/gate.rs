@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
 
 use super::holds::Holds;
@@ -53,7 +53,7 @@ pub(super) fn update(
         let next_window = gate.next_window(&task_states[id], at);
         task_states.update(id, |task_state| {
             task_state.stale_sites = sources.stale_sites(task_state);
-            store_obstacles(task_state, obstacles, next_window, at.wall)
+            store_obstacles(task_state, obstacles, next_window, at)
         })
     };
     let mut has_changed = find_and_store(task_states, scheduler);
@@ -166,7 +166,7 @@ impl<'g> Gate<'g> {
             self.scheduler
                 .blocks
                 .task_windows(&spec.run.rollout)
-                .blocked_at(at.wall.to_utc())
+                .blocked_at(at.wall)
                 .map(|closed| window_obstacle(task, closed)),
             self.missing_outputs(task_state)
                 .map(|other| ObstacleKind::NoOutputs.self_clearing(wait_message("outputs", other))),
@@ -248,12 +248,8 @@ impl<'g> Gate<'g> {
     }
 
     /// Returns when one of the task's windows next opens or closes.
-    fn next_window(&self, task_state: &TaskState, at: Moment) -> Option<DateTime<Local>> {
-        self.scheduler
-            .blocks
-            .task_windows(&task_state.next_spec().run.rollout)
-            .next_change(at.wall.to_utc())
-            .map(Into::into)
+    fn next_window(&self, task_state: &TaskState, at: Moment) -> Option<Timestamp> {
+        self.scheduler.blocks.task_windows(&task_state.next_spec().run.rollout).next_change(at.wall)
     }
 
     /// Returns why a task's one-off run would wait forever for another task.
@@ -308,14 +304,14 @@ impl<'g> Gate<'g> {
 fn store_obstacles(
     task_state: &mut TaskState,
     obstacles: Vec<Obstacle>,
-    next_window: Option<DateTime<Local>>,
-    now: DateTime<Local>,
+    next_window: Option<Timestamp>,
+    at: Moment,
 ) -> bool {
     task_state.next_obstacle_change =
-        obstacles.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > now).min();
+        obstacles.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > at.wall).min();
     let has_cleared = |kind: &ObstacleKind| obstacles.iter().all(|it| it.kind != *kind);
     if task_state.forceable_obstacles().iter().any(has_cleared) {
-        catch_up_schedule(task_state, now);
+        catch_up_schedule(task_state, at);
     }
     let has_changed = task_state.obstacles != obstacles;
     task_state.obstacles = obstacles;
@@ -324,8 +320,8 @@ fn store_obstacles(
 
 /// Replaces a pending trigger with the scheduled run that the task missed during a pause or outside its window.
 /// Otherwise the run could be skipped, and the scheduled run would be lost.
-fn catch_up_schedule(task_state: &mut TaskState, now: DateTime<Local>) {
-    if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, now)
+fn catch_up_schedule(task_state: &mut TaskState, at: Moment) {
+    if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at)
         && let Some(pending) = &mut task_state.pending
         && matches!(pending.trigger, Trigger::Failover | Trigger::Reload | Trigger::DriftCheck)
     {
@@ -400,7 +396,7 @@ fn deferred_obstacle(changes: &[DeferredChanges], remove_within: Option<Duration
 /// Returns the obstacle for a task whose windows are closed.
 fn window_obstacle(task: &TaskName, ClosedWindow { reason, until, is_exact }: ClosedWindow) -> Obstacle {
     match until {
-        Some(until) if is_exact => ObstacleKind::Window.until(until.into(), reason),
+        Some(until) if is_exact => ObstacleKind::Window.until(until, reason),
         _ => ObstacleKind::Window.cleared_by(
             format!("quorate task run -force {task}"),
             reason + ", and no upcoming opening was found. `-force` overrides the window",

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::applied::{AttemptBasis, DesiredState, LastSuccess};
 use super::drift::DriftState;
@@ -214,7 +214,7 @@ impl History {
     }
 
     /// Records a successful repeat, which has no event and leaves only its time.
-    pub(super) fn record_repeat(&mut self, run: RunId, basis: AttemptBasis, at: DateTime<Local>) {
+    pub(super) fn record_repeat(&mut self, run: RunId, basis: AttemptBasis, at: Timestamp) {
         self.saved.last_success.fingerprint = basis.fingerprint;
         self.saved.attempts.latest.end_run();
         self.confirm_applied(basis);
@@ -222,12 +222,12 @@ impl History {
     }
 
     /// Restarts the drift interval, as a check that finds no drift does.
-    pub(super) fn record_no_drift(&mut self, run: RunId, at: DateTime<Local>) {
+    pub(super) fn record_no_drift(&mut self, run: RunId, at: Timestamp) {
         self.record_drift(DriftState::after_check(None, Ok(None), run, at));
     }
 
     /// Returns when the last drift check, repeat or run that `counts` finished.
-    pub(super) fn idle_since(&self, counts: impl Fn(&RunEvent) -> bool) -> DateTime<Local> {
+    pub(super) fn idle_since(&self, counts: impl Fn(&RunEvent) -> bool) -> Timestamp {
         let finished_at = self.saved.events.iter().find(|event| counts(event)).map(|event| event.end_time);
         finished_at.max(self.saved.drift.as_ref().map(|drift| drift.checked_at)).unwrap_or_default()
     }
@@ -416,7 +416,7 @@ pub(super) fn stored_failure_text(errors: &[String]) -> String {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use chrono::{DateTime, Local};
+    use jiff::Timestamp;
 
     use super::*;
 
@@ -515,7 +515,7 @@ mod tests {
     static EVENTS: AtomicU64 = AtomicU64::new(1);
 
     fn event(success: bool) -> RunEvent {
-        let time = DateTime::UNIX_EPOCH.with_timezone(&Local);
+        let time = Timestamp::UNIX_EPOCH;
         let id = RunId::from_u128(u128::from(EVENTS.fetch_add(1, Ordering::Relaxed)));
         RunEvent::new(id, if success { RunResult::Success } else { RunResult::Failure }, "take-over", 1, time)
     }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::{Obstacle, ObstacleKind, Successors, TaskName};
 use crate::hold::Hold;
@@ -33,7 +33,7 @@ pub(super) struct Holds {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PushProgress {
     /// When the next attempt starts, if one has failed.
-    pub(crate) next_attempt: Option<DateTime<Local>>,
+    pub(crate) next_attempt: Option<Timestamp>,
     /// The hold [with the lock](Hold::with_lock) on which the latest attempt failed.
     pub(crate) locked: Option<Hold>,
     /// The agents that have one of the files, and do not respond.

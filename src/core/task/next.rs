@@ -3,7 +3,7 @@
 //! An [`Obstacle`]'s command decides whether the task needs attention, and which requests are refused. The command of
 //! [`Next`] is only advice: the leader accepts it at that moment, and only a guard's or a window's overrides anything.
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::MemberId;
 
 use super::gate::Gate;
@@ -18,7 +18,7 @@ pub struct Next {
     /// What happens.
     pub action: NextAction,
     /// When the run or push is due, or the wait ends, unless something changes first.
-    pub at: Option<DateTime<Local>>,
+    pub at: Option<Timestamp>,
     /// Who makes it happen.
     pub actor: Actor,
     /// The obstacle that leads to this step. `None` if the task has nothing to apply.

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::RunKind;
 
@@ -216,7 +216,7 @@ impl ObstacleKind {
     }
 
     /// Creates an obstacle that clears at `time`.
-    pub fn until(self, time: DateTime<Local>, text: impl Into<String>) -> Obstacle {
+    pub fn until(self, time: Timestamp, text: impl Into<String>) -> Obstacle {
         Obstacle { clears_when: ClearsWhen::At(time), ..self.self_clearing(text) }
     }
 
@@ -274,7 +274,7 @@ pub(super) fn with_outlook(text: &str, failure: Option<&FailureNotes>) -> String
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClearsWhen {
     /// Clears no later than this time.
-    At(DateTime<Local>),
+    At(Timestamp),
     /// Clears automatically.
     Automatic,
     /// Clears when the task's inputs or definition change. That may take long, and no command helps.
@@ -288,7 +288,7 @@ pub enum ClearsWhen {
 
 impl Obstacle {
     /// Returns when the obstacle clears, if known.
-    pub fn until(&self) -> Option<DateTime<Local>> {
+    pub fn until(&self) -> Option<Timestamp> {
         if let ClearsWhen::At(time) = self.clears_when { Some(time) } else { None }
     }
 

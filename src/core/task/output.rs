@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local, SecondsFormat, Utc};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
@@ -84,7 +84,7 @@ pub struct StartAttempt {
     /// The manual action that replaces the task's normal work, if any.
     pub manual: Option<ManualRun>,
     /// The scheduled time that the run is for. An interrupted run is repeated with the same time.
-    pub tick: Option<DateTime<Utc>>,
+    pub tick: Option<Timestamp>,
     /// The retry number, or 0 for the first attempt.
     pub attempt: u32,
     /// The task definition at the start of the attempt.
@@ -166,7 +166,7 @@ impl StartAttempt {
 
     /// Formats [`StartAttempt::tick`] as it is passed to a command.
     pub fn scheduled_time(&self) -> Option<String> {
-        self.tick.map(|tick| tick.to_rfc3339_opts(SecondsFormat::Secs, true))
+        self.tick.map(|tick| format!("{tick:.0}"))
     }
 
     /// Whether a command that was signaled to stop, and exited with this status within its grace period, is considered
@@ -176,8 +176,8 @@ impl StartAttempt {
     }
 
     /// Returns the run's start time: `now`, but no earlier than the run's scheduled time.
-    pub fn start_time(&self, now: DateTime<Local>) -> DateTime<Local> {
-        self.tick.map_or(now, |tick| now.max(tick.into()))
+    pub fn start_time(&self, now: Timestamp) -> Timestamp {
+        self.tick.map_or(now, |tick| now.max(tick))
     }
 
     /// Whether the agent notifies the voters that this run succeeded if it cannot write the result to the store.

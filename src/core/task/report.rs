@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use super::conflicts::KeyConflict;
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
-use super::sync::{OutOfSync, Timestamp};
+use super::sync::{OutOfSync, StoredTime};
 use crate::definition::{ServiceFailures, Site};
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
@@ -27,10 +27,10 @@ pub struct RunEvent {
     pub result: RunResult,
     /// When the run was dispatched (in CTS: before rendering).
     #[serde(with = "extensible::time")]
-    pub start_time: DateTime<Local>,
+    pub start_time: Timestamp,
     /// When the last attempt finished.
     #[serde(with = "extensible::time")]
-    pub end_time: DateTime<Local>,
+    pub end_time: Timestamp,
     /// Why the run failed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub error: Option<String>,
@@ -44,7 +44,7 @@ pub struct RunEvent {
     /// The time of the first change or scheduled run that this run was meant to apply.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "behind_since")]
-    pub out_of_sync_since: Option<Timestamp>,
+    pub out_of_sync_since: Option<StoredTime>,
     /// The tickets of the latest requests that the run served.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tickets: Vec<u64>,
@@ -87,7 +87,7 @@ pub struct RunEvent {
 
 impl RunEvent {
     /// Creates a minimal event for a run that started and finished at `time`.
-    pub fn new(id: RunId, result: RunResult, trigger: &str, epoch: u64, time: DateTime<Local>) -> Self {
+    pub fn new(id: RunId, result: RunResult, trigger: &str, epoch: u64, time: Timestamp) -> Self {
         Self {
             id,
             result,
@@ -134,7 +134,7 @@ impl RunEvent {
         if self.result != RunResult::Success {
             return None;
         }
-        (self.end_time - self.out_of_sync_since?.time()).to_std().ok()
+        std::time::Duration::try_from(self.end_time - self.out_of_sync_since?.time()).ok()
     }
 
     /// Whether the run was interrupted by an agent problem rather than its own error. If so, the task runs again.
@@ -202,7 +202,7 @@ pub struct ActiveRun {
     /// The run ID, which is also the event ID.
     pub id: RunId,
     /// When the run was dispatched.
-    pub start_time: DateTime<Local>,
+    pub start_time: Timestamp,
     /// What triggered the run.
     pub trigger: Trigger,
     /// The display name of the caller that canceled the run. A canceled run exits within its grace period.
@@ -265,17 +265,17 @@ pub enum Activity {
     /// Waiting for a trigger.
     Idle,
     /// Buffering triggers until this time.
-    Buffering(DateTime<Local>),
+    Buffering(Timestamp),
     /// Running since this time.
-    Running(DateTime<Local>),
+    Running(Timestamp),
     /// Waiting to retry at this time.
-    Retrying(DateTime<Local>),
+    Retrying(Timestamp),
     /// Blocked by an obstacle.
     Waiting {
         /// A human-readable reason.
         reason: String,
         /// The deadline of the wait, or `None` if it depends on an event.
-        until: Option<DateTime<Local>>,
+        until: Option<Timestamp>,
     },
 }
 
@@ -303,9 +303,9 @@ pub struct TaskReport {
     /// Provider instance IDs.
     pub providers: Vec<String>,
     /// The next scheduled time.
-    pub next_run: Option<DateTime<Local>>,
+    pub next_run: Option<Timestamp>,
     /// When the task is automatically retried after a failed run.
-    pub next_retry: Option<DateTime<Local>>,
+    pub next_retry: Option<Timestamp>,
     /// Whether the task is deleted. It disappears when its current run finishes.
     pub deleted: bool,
     /// The task's holds and warnings, oldest first.

@@ -3,7 +3,7 @@
 //! A run lists the changes since the previous run, whatever the outcome of that run was. A failed run therefore names an
 //! instance, while the retry that applies the change does not.
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::report::{EVENTS_MAX, RunEvent, RunResult};
 use super::{ChangeAction, ChangedItem, Trigger};
@@ -12,14 +12,14 @@ use super::{ChangeAction, ChangedItem, Trigger};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Period {
     /// The start of the period.
-    pub since: Option<DateTime<Local>>,
+    pub since: Option<Timestamp>,
     /// The end of the period.
-    pub until: Option<DateTime<Local>>,
+    pub until: Option<Timestamp>,
 }
 
 impl Period {
     /// Whether any part of the time from `start` to `end` is in the period.
-    pub fn overlaps(self, start: DateTime<Local>, end: DateTime<Local>) -> bool {
+    pub fn overlaps(self, start: Timestamp, end: Timestamp) -> bool {
         self.since.is_none_or(|since| since <= end) && self.until.is_none_or(|until| start <= until)
     }
 }
@@ -85,7 +85,7 @@ impl<'a> TaskRuns<'a> {
     }
 
     /// Returns when the history starts, if that is after the start of the period.
-    pub fn late_start(&self, period: Period) -> Option<DateTime<Local>> {
+    pub fn late_start(&self, period: Period) -> Option<Timestamp> {
         self.0.last().map(|oldest| oldest.start_time).filter(|start| period.since.is_none_or(|since| since < *start))
     }
 

@@ -147,7 +147,7 @@ impl Scheduler {
             && task_state.blocking_obstacles(kind).all(|it| it.kind == ObstacleKind::Target)
         {
             let out_of_sync_since =
-                task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
+                task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().as_microsecond());
             let queued_at = task_state.queued_at(due_at);
             let since = WaitingSince { goes_last: task_state.goes_last(), queued_at, out_of_sync_since };
             self.targets.join_queue(task_state.name(), targets, since)

@@ -12,6 +12,7 @@ use quorate_cluster::collections::Collect as _;
 use super::retry_policy::DEFAULT_BASE;
 use super::task_state::{Moment, TaskState};
 use crate::definition::{Instance, hashed_name};
+use crate::time;
 
 /// Whether the apply that is finishing may have deleted an address that is still in use.
 pub(super) fn may_be_deleted(task_state: &TaskState) -> bool {
@@ -44,6 +45,6 @@ pub(super) fn check_due(task_state: &TaskState, at: Moment) -> Option<Duration> 
     }
     let applied_at = history.events.front()?.end_time;
     let Some(failed) = history.drift.as_ref().filter(|check| check.error.is_some()) else { return Some(at.mono) };
-    let delay = (failed.checked_at - applied_at).to_std().unwrap_or_default() + DEFAULT_BASE;
-    Some(at.mono + delay.saturating_sub((at.wall - failed.checked_at).to_std().unwrap_or_default()))
+    let delay = time::elapsed(applied_at, failed.checked_at) + DEFAULT_BASE;
+    Some(at.mono + delay.saturating_sub(time::elapsed(failed.checked_at, at.wall)))
 }

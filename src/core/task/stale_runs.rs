@@ -4,7 +4,7 @@
 //! deadline and undo a later apply. The run is then *stale*, and its task is out of sync until an apply that started
 //! afterward succeeds.
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::{BootNonce, Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +69,7 @@ impl SavedHistory {
 impl TaskState {
     /// Handles the reported exit of a run that was only assumed to have exited. `exited_at` is `None` if it had no
     /// process. Returns whether the run was stale, meaning that it outlived a later apply.
-    pub(super) fn handle_late_exit(&mut self, run: RunId, exited_at: Option<DateTime<Local>>, at: Moment) -> bool {
+    pub(super) fn handle_late_exit(&mut self, run: RunId, exited_at: Option<Timestamp>, at: Moment) -> bool {
         let success_started_at = self.history.saved().success_after(run).map(|event| event.start_time);
         let current_started_at =
             self.run.as_ref().filter(|it| it.id != run && it.kind.applies()).map(|it| it.started_at);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Obstacle, ObstacleKind, SyncDifference};
@@ -17,16 +17,16 @@ pub const DEFAULT_WARN_BEHIND: Duration = Duration::from_mins(10);
 
 /// A persisted wall-clock time, in Unix microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Timestamp(i64);
+pub struct StoredTime(i64);
 
-impl Timestamp {
-    pub(super) fn from_time(time: DateTime<Local>) -> Self {
-        Self(time.timestamp_micros())
+impl StoredTime {
+    pub(super) fn from_time(time: Timestamp) -> Self {
+        Self(time.as_microsecond())
     }
 
-    /// Converts the timestamp to local time.
-    pub fn time(self) -> DateTime<Local> {
-        DateTime::from_timestamp_micros(self.0).unwrap_or_default().into()
+    /// Returns the stored time.
+    pub fn time(self) -> Timestamp {
+        Timestamp::from_microsecond(self.0).unwrap_or_default()
     }
 }
 
@@ -37,13 +37,13 @@ pub struct SyncState {
     /// The result of the latest comparison.
     pub(crate) difference: Option<SyncDifference>,
     /// The time of the first change or scheduled run that the last success does not cover.
-    pub(crate) differs_since: Option<Timestamp>,
+    pub(crate) differs_since: Option<StoredTime>,
     /// The latest scheduled time that was not skipped.
-    pub(crate) tick: Option<Timestamp>,
+    pub(crate) tick: Option<StoredTime>,
     /// When an obstacle first put the task out of sync on its own.
-    pub(crate) blocked_since: Option<Timestamp>,
+    pub(crate) blocked_since: Option<StoredTime>,
     /// When the `warn_behind` timer started. Waits that an operator intended are excluded.
-    pub(crate) warn_timer_start: Option<Timestamp>,
+    pub(crate) warn_timer_start: Option<StoredTime>,
     /// The last warning since the task was in sync.
     pub(crate) warning: Option<Warning>,
     /// The ticket of the latest request with `-force`, and the names of the obstacles that it bypasses.
@@ -61,7 +61,7 @@ impl SyncState {
         self.difference.is_some_and(SyncDifference::needs_run)
     }
 
-    pub(super) fn out_of_sync_since(&self) -> Option<Timestamp> {
+    pub(super) fn out_of_sync_since(&self) -> Option<StoredTime> {
         self.differs_since.into_iter().chain(self.blocked_since).min()
     }
 }
@@ -70,7 +70,7 @@ impl SyncState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
     /// When the task went out of sync.
-    pub since: Timestamp,
+    pub since: StoredTime,
     /// The name of the obstacle.
     pub reason: String,
     /// The hashed names that the task's command reported as failed, if that is the obstacle.
@@ -82,7 +82,7 @@ pub struct Warning {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutOfSync {
     /// The time of the first change or scheduled run that has not been applied.
-    pub since: DateTime<Local>,
+    pub since: Timestamp,
     /// The task's most important obstacle.
     pub reason: Obstacle,
     /// Whether the task has waited longer than `warn_behind`.
@@ -91,7 +91,7 @@ pub struct OutOfSync {
     pub warning: Option<Warning>,
     /// Why and since when the current revision is out of sync too, if `reason` is [about an
     /// edit](super::Tag::AboutEdit).
-    pub current_revision: Option<(ObstacleKind, DateTime<Local>)>,
+    pub current_revision: Option<(ObstacleKind, Timestamp)>,
 }
 
 impl OutOfSync {

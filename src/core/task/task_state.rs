@@ -17,7 +17,8 @@ mod stall;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeDelta, Utc};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
@@ -35,7 +36,7 @@ use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Inputs, Trigger, TriggerTimes};
 use super::report::RunResult;
-use super::sync::{OutOfSync, Timestamp};
+use super::sync::{OutOfSync, StoredTime};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::Fingerprint;
 use crate::definition::spec::{Buffer, TaskSpec};
@@ -52,13 +53,14 @@ pub struct Moment {
     /// The time on the `Now::mono` clock.
     pub mono: Duration,
     /// The wall-clock time.
-    pub wall: DateTime<Local>,
+    pub wall: Timestamp,
+    /// This agent's time zone, for schedules that specify none.
+    pub zone: &'static TimeZone,
 }
 
 impl Moment {
     pub(crate) fn plus(self, wait: Duration) -> Self {
-        let wall = TimeDelta::from_std(wait).ok().and_then(|wait| self.wall.checked_add_signed(wait));
-        Self { mono: self.mono.saturating_add(wait), wall: wall.unwrap_or(self.wall) }
+        Self { mono: self.mono.saturating_add(wait), wall: self.wall.checked_add(wait).unwrap_or(self.wall), ..self }
     }
 
     fn earlier(self, other: Self) -> Self {
@@ -190,13 +192,13 @@ pub(super) struct TaskState {
     /// The number of instances that the sources listed at the last scheduling pass.
     pub(super) discovered_instances: Option<usize>,
     /// The next time that an obstacle clears or a window opens or closes.
-    pub(super) next_obstacle_change: Option<DateTime<Local>>,
+    pub(super) next_obstacle_change: Option<Timestamp>,
     /// The obstacle that was last logged as a warning.
     pub(super) logged_obstacle: Option<Obstacle>,
     /// The sync status from the last scheduling pass, or `None` if the task is in sync.
     pub(super) out_of_sync: Option<OutOfSync>,
     /// When the sync status next changes without any input: at a scheduled time, or after `warn_behind`.
-    pub(super) next_pass_at: Option<DateTime<Local>>,
+    pub(super) next_pass_at: Option<Timestamp>,
     pub(super) run: Option<Box<Run>>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -645,8 +647,8 @@ impl TaskState {
     }
 
     /// Returns the scheduled time that the current run is for.
-    pub(super) fn scheduled_time(&self) -> Option<DateTime<Utc>> {
-        self.schedule.tick_for_run(self.regular_run()?, &self.history)
+    pub(super) fn scheduled_time(&self, zone: &TimeZone) -> Option<Timestamp> {
+        self.schedule.tick_for_run(self.regular_run()?, &self.history, zone)
     }
 
     /// The last success of the task and its attempts since.
@@ -661,8 +663,8 @@ impl TaskState {
     }
 
     /// Records a scheduled time that needs a run.
-    pub(super) fn record_tick(&mut self, tick: DateTime<Local>) {
-        self.history.sync_mut().tick = Some(Timestamp::from_time(tick));
+    pub(super) fn record_tick(&mut self, tick: Timestamp) {
+        self.history.sync_mut().tick = Some(StoredTime::from_time(tick));
     }
 
     /// Whether a blocked trigger, such as a failover, prevents the task's schedule from firing.
@@ -803,7 +805,7 @@ impl TaskState {
         executor: MemberId,
         exit_code: Option<i32>,
         fingerprint: Option<Fingerprint>,
-        wall: DateTime<Local>,
+        wall: Timestamp,
     ) {
         let Some(run @ Run { phase: RunPhase::Started, .. }) = self.run.as_deref_mut() else { return };
         run.attempt.executor = Some(executor);

@@ -8,7 +8,7 @@ use std::ops::{Bound, Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 
 use super::history::History;
@@ -328,7 +328,7 @@ impl TaskStates {
         self.indexes.timers.first().map(|(timer, _)| *timer)
     }
 
-    pub(super) fn next_tick(&self) -> Option<DateTime<Local>> {
+    pub(super) fn next_tick(&self) -> Option<Timestamp> {
         self.indexes.ticks.first().map(|(tick, _)| *tick)
     }
 
@@ -484,7 +484,7 @@ struct IndexKeys {
     has_one_off: bool,
     is_hidden: bool,
     timer: Option<Timer>,
-    tick: Option<DateTime<Local>>,
+    tick: Option<Timestamp>,
     ready_key: Option<ReadyQueueKey>,
     waits_for_capacity: bool,
     is_before_first_run: bool,
@@ -534,7 +534,7 @@ struct Indexes {
     /// The tasks that wait for the first success or outputs of another.
     before_first_run: BTreeSet<TaskStateId>,
     timers: BTreeSet<(Timer, TaskStateId)>,
-    ticks: BTreeSet<(DateTime<Local>, TaskStateId)>,
+    ticks: BTreeSet<(Timestamp, TaskStateId)>,
     ready_queue: BTreeSet<ReadyQueueKey>,
     /// The ready tasks that are not known to be waiting for capacity.
     untried_queue: BTreeSet<ReadyQueueKey>,

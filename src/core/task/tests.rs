@@ -25,13 +25,14 @@ mod version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeDelta};
+use jiff::{SignedDuration, Timestamp};
 use quorate_proto::Epoch;
 
 use super::report::{Activity, RunEvent};
 use super::*;
 use crate::definition::spec::*;
 use crate::definition::*;
+use crate::time::UTC;
 
 /// A task that runs on failover and on request.
 pub(super) fn command(name: &str) -> TaskSpec {
@@ -105,7 +106,8 @@ impl World {
             now: Moment {
                 mono: Duration::from_secs(1000),
                 // 1 November 2026, 00:00 UTC: a whole minute in every time zone.
-                wall: DateTime::from_timestamp(1_793_491_200, 0).unwrap().with_timezone(&Local),
+                wall: Timestamp::from_second(1_793_491_200).unwrap(),
+                zone: &UTC,
             },
             starts: Vec::new(),
             preempted: Vec::new(),
@@ -200,7 +202,7 @@ impl World {
     }
 
     fn go_to(&mut self, mono: Duration) {
-        self.now.wall += TimeDelta::from_std(mono.checked_sub(self.now.mono).unwrap()).unwrap();
+        self.now.wall += mono.checked_sub(self.now.mono).unwrap();
         self.now.mono = mono;
     }
 
@@ -261,8 +263,8 @@ impl World {
     }
 
     /// Returns the wall-clock time this many seconds from now.
-    fn in_seconds(&self, seconds: f64) -> DateTime<Local> {
-        self.now.wall + TimeDelta::from_std(Duration::from_secs_f64(seconds)).unwrap()
+    fn in_seconds(&self, seconds: f64) -> Timestamp {
+        self.now.wall + Duration::from_secs_f64(seconds)
     }
 
     fn logged(&self, text: &str) -> bool {

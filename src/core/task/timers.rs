@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use super::comparison::SyncCheck;
 use super::outbox::Outbox;
@@ -21,6 +21,7 @@ use super::task_state::{CLOCK_STEP_MAX, Moment, TaskState};
 use super::task_states::TaskStates;
 use super::{Level, Trigger, skip};
 use crate::definition::duration;
+use crate::time;
 
 /// How often the wall clock is checked while a scheduled run is pending. Monotonic timers do not detect clock changes.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,7 +42,7 @@ impl Timers {
     pub(super) fn poll_timeout(&self, task_states: &TaskStates) -> Option<(Duration, &'static str)> {
         let last = self.last_checked_at?;
         let tick = task_states.next_tick().map(|next| {
-            let wait = (next - last.wall).to_std().unwrap_or_default();
+            let wait = time::elapsed(last.wall, next);
             let reason = if wait > CLOCK_CHECK_INTERVAL { "check the wall clock" } else { "schedule" };
             (last.mono.saturating_add(wait.min(CLOCK_CHECK_INTERVAL)), reason)
         });
@@ -97,15 +98,15 @@ impl Timers {
 /// Triggers a task for a scheduled time, or skips that time if the task is running or has nothing to do.
 fn handle_tick(
     task_state: &mut TaskState,
-    tick: DateTime<Local>,
+    tick: Timestamp,
     sources: &Sources,
     scheduler: &mut Scheduler,
     outbox: &mut Outbox,
     at: Moment,
 ) {
     task_state.schedule.last_tick = Some(tick);
-    let has_jumped = (at.wall - tick).to_std().is_ok_and(|delay| delay > CLOCK_CHECK_INTERVAL);
-    if has_jumped && task_state.schedule.has_run_last_tick(&task_state.history, at.wall) {
+    let has_jumped = Duration::try_from(at.wall - tick).is_ok_and(|delay| delay > CLOCK_CHECK_INTERVAL);
+    if has_jumped && task_state.schedule.has_run_last_tick(&task_state.history, at) {
         return;
     }
     if let Some(run) = task_state.regular_run().filter(|run| run.trigger != Trigger::DriftCheck) {

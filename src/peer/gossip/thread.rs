@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_core::time;
 use tracing::debug;
 
 use super::Core;
@@ -17,18 +18,18 @@ const FREEZE_THRESHOLD: Duration = Duration::from_millis(500);
 /// Detects a machine freeze, after which the wall clock jumps ahead of the boot clock (docs/internals/protocol.md,
 /// "Special cases").
 pub(super) struct FreezeDetector {
-    wall: chrono::DateTime<chrono::Utc>,
+    wall: jiff::Timestamp,
     boot: Duration,
 }
 
 impl FreezeDetector {
     pub(super) fn new() -> Self {
-        Self { wall: clock::utc(), boot: clock::now().boot }
+        Self { wall: clock::wall(), boot: clock::now().boot }
     }
 
     pub(super) fn has_clock_jumped(&mut self) -> bool {
-        let (wall, boot) = (clock::utc(), clock::now().boot);
-        let wall_elapsed = (wall - self.wall).to_std().unwrap_or_default();
+        let (wall, boot) = (clock::wall(), clock::now().boot);
+        let wall_elapsed = time::elapsed(self.wall, wall);
         let boot_elapsed = boot.saturating_sub(self.boot);
         (self.wall, self.boot) = (wall, boot);
         wall_elapsed > boot_elapsed + FREEZE_THRESHOLD

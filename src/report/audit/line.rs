@@ -1,6 +1,6 @@
 //! One audit trail line.
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use quorate_base::plain_text::is_control;
 use serde::Serialize;
 use serde_json::Value;
@@ -51,7 +51,7 @@ impl Outcome {
 pub struct AuditLine {
     /// When the line was written.
     #[serde(serialize_with = "micros")]
-    pub time: DateTime<Utc>,
+    pub time: Timestamp,
     /// Whether the line was written before or after the change.
     pub stage: Stage,
     /// The request ID, also in the response, in the logs of all agents, and in both lines of a request.
@@ -130,7 +130,7 @@ impl AuditLine {
     #[cfg(any(test, feature = "testing"))]
     pub fn sample() -> Self {
         Self {
-            time: DateTime::from_timestamp_micros(1_800_000_000_123_456).unwrap_or_default(),
+            time: Timestamp::from_microsecond(1_800_000_000_123_456).unwrap_or_default(),
             stage: Stage::Done,
             request_id: "r".to_owned(),
             agent: "a1".to_owned(),
@@ -154,8 +154,8 @@ impl AuditLine {
     }
 }
 
-fn micros<S: serde::Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&time.to_rfc3339_opts(SecondsFormat::Micros, true))
+fn micros<S: serde::Serializer>(time: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&format!("{time:.6}"))
 }
 
 #[cfg(test)]

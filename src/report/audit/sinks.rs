@@ -51,7 +51,7 @@ impl Sink for SyslogSink {
 
     fn write(&mut self, line: &str) -> io::Result<()> {
         let priority = u32::from(self.facility) * 8 + NOTICE;
-        let time = clock::wall().format("%b %e %H:%M:%S");
+        let time = clock::local().strftime("%b %e %H:%M:%S");
         let message = format!("<{priority}>{time} {}[{}]: {line}", self.name, std::process::id());
         // The receiver may have restarted, so try again on a new connection.
         self.socket.send(message.as_bytes()).or_else(|_| self.socket.send(message.as_bytes()))

@@ -21,8 +21,8 @@ pub(super) struct Process {
 
 impl Default for Process {
     fn default() -> Self {
-        let milliseconds = u32::try_from(clock::utc().timestamp_millis() % 1000).unwrap_or(0);
-        Self { start_time: seconds(clock::utc().timestamp()) + f64::from(milliseconds) / 1e3 }
+        let milliseconds = u32::try_from(clock::wall().as_millisecond() % 1000).unwrap_or(0);
+        Self { start_time: seconds(clock::wall().as_second()) + f64::from(milliseconds) / 1e3 }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_cluster::member::MemberState;
 use quorate_core::access::{TokenRecord, TokenTable};
 use quorate_core::health::{CheckOutcome, Dependency, DependencyChecks, StandbyReport};
@@ -66,7 +66,7 @@ fn is_leader_only(name: &str) -> bool {
 }
 
 fn report() -> TaskReport {
-    let time = DateTime::<Local>::default();
+    let time = Timestamp::default();
     let event = RunEvent::new(RunId::from_u128(0), RunResult::Success, "", 1, time);
     TaskReport {
         name: "web".into(),
@@ -124,7 +124,7 @@ fn report() -> TaskReport {
 fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Health>)) {
     let plan = PlanView {
         id: RunId::from_u128(0),
-        created_at: DateTime::default(),
+        created_at: Timestamp::UNIX_EPOCH,
         agent: String::new(),
         epoch: 1,
         trigger: String::new(),
@@ -136,12 +136,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         is_leader: true,
         tasks: [Arc::new(report())].into_iter().collect(),
         sources: [(quorate_core::definition::SourceId::Consul, SourceReport::default())].into(),
-        pause: Some(Arc::new(Pause::new(
-            "a".to_owned(),
-            "b".to_owned(),
-            plan.created_at.to_utc(),
-            Some(plan.created_at.to_utc()),
-        ))),
+        pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.created_at, Some(plan.created_at)))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {
             id: MemberId::new("a1").unwrap(),

@@ -7,7 +7,7 @@ use std::fmt::Error;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 use prometheus_client::metrics::MetricType;
@@ -141,15 +141,15 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
         out,
         "task_last_run_timestamp_seconds",
         "End time of the last run, in Unix seconds, by task",
-        per_task(|task| task.events.first().map(|event| event.end_time.timestamp())),
+        per_task(|task| task.events.first().map(|event| event.end_time.as_second())),
     )?;
     labeled_gauge(
         out,
         "task_active_run_start_timestamp_seconds",
         "Start time of the current run, in Unix seconds, by task",
-        per_task(|task| task.run.as_ref().map(|run| run.start_time.timestamp())),
+        per_task(|task| task.run.as_ref().map(|run| run.start_time.as_second())),
     )?;
-    let next_run = |task: &TaskReport| task.next_run.as_ref().map(DateTime::<Local>::timestamp);
+    let next_run = |task: &TaskReport| task.next_run.map(Timestamp::as_second);
     labeled_gauge(
         out,
         "task_next_run_timestamp_seconds",
@@ -177,7 +177,7 @@ fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
     let help = "1 if the last run failed or timed out, by task; interrupted runs are ignored";
     labeled_gauge(out, "task_failing", help, per_task(|task| Some(i64::from(task.failed_run().is_some()))))?;
     let pending_plans = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
-    let pending_plans = pending_plans.map(|(task, plan)| ([("task", task.as_str())], plan.created_at.timestamp()));
+    let pending_plans = pending_plans.map(|(task, plan)| ([("task", task.as_str())], plan.created_at.as_second()));
     let help = "Creation time of the plan awaiting approval, in Unix seconds, by task";
     labeled_gauge(out, "task_waiting_plan_timestamp_seconds", help, pending_plans)?;
     let help = "Agents whose task configuration differs from the leader's";
@@ -208,11 +208,11 @@ fn encode_instance_counts(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnaps
 /// Encodes since when and why tasks are out of sync.
 fn encode_out_of_sync_times(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
     let behind = || snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.out_of_sync.as_ref()?)));
-    let times = behind().map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.timestamp()));
+    let times = behind().map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.as_second()));
     let help = "Time the task went out of sync, in Unix seconds, by task and obstacle; absent while it is in sync";
     labeled_gauge(out, "task_behind_since_timestamp_seconds", help, times)?;
     let times = behind().filter_map(|(task, it)| {
-        it.current_revision.map(|(kind, since)| ([("task", task), ("reason", kind.name())], since.timestamp()))
+        it.current_revision.map(|(kind, since)| ([("task", task), ("reason", kind.name())], since.as_second()))
     });
     let help = "Time the current revision went out of sync, in Unix seconds, by task and obstacle; present only while \
          `revision-rejected` or `files-wait` hides that obstacle";
@@ -245,13 +245,13 @@ fn encode_pause(out: &mut DescriptorEncoder<'_>, pause: &Pause) -> Result<(), Er
     let info = [([("by", &*paused_by), ("reason", &*reason)], 1)];
     labeled_gauge(out, "pause_info", "Who paused the cluster and why; always 1", info)?;
     let help = "Start time of the pause, in Unix seconds";
-    gauge(out, "pause_start_timestamp_seconds", help, &pause.since().timestamp())?;
+    gauge(out, "pause_start_timestamp_seconds", help, &pause.since().as_second())?;
     let Some(ends_at) = pause.until() else { return Ok(()) };
     gauge(
         out,
         "pause_end_timestamp_seconds",
         "Scheduled end of the pause, if any, in Unix seconds",
-        &ends_at.timestamp(),
+        &ends_at.as_second(),
     )
 }
 

@@ -77,7 +77,7 @@ impl StartRecord {
             epoch: start.epoch.0,
             trigger: if start.kind == RunKind::Inspect { INSPECTION } else { start.trigger.as_str() }.to_owned(),
             causes: start.causes.clone(),
-            tick: start.tick.map(|tick| tick.timestamp()),
+            tick: start.tick.map(jiff::Timestamp::as_second),
             attempt: start.attempt,
             uses_default_dir: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
             spec,
@@ -129,7 +129,7 @@ impl StartRecord {
             causes: self.causes,
             kind,
             manual: None,
-            tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
+            tick: self.tick.and_then(|tick| jiff::Timestamp::from_second(tick).ok()),
             attempt: self.attempt,
             spec: Arc::new(spec),
             inputs: Inputs {

@@ -67,7 +67,7 @@ impl Transport {
 
     /// Delegates an attempt to a member.
     pub async fn assign(&self, start: &StartAttempt, member: &MemberId) -> Result<(), AssignError> {
-        let record = serde_json::to_vec(&StartRecord::new(start, start.start_time(clock::wall()).timestamp_micros()))
+        let record = serde_json::to_vec(&StartRecord::new(start, start.start_time(clock::wall()).as_microsecond()))
             .unwrap_or_default();
         let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
         match self.send(member, &call, ASSIGN_TIMEOUT).await {

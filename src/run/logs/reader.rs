@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::records::{TERRAFORM_RUNS, history};
 use quorate_core::task::report::RunEvent;
@@ -34,7 +34,7 @@ pub struct RepeatLog {
     /// The run ID.
     pub run: RunId,
     /// When the repeat finished, in whole seconds.
-    pub finished_at: DateTime<Utc>,
+    pub finished_at: Timestamp,
 }
 
 /// The size and the state of a log.
@@ -117,7 +117,7 @@ impl LogReader {
         let Some(entry) = index.repeat() else { return Ok(None) };
         // The index has only a prefix of the run ID.
         let run = self.replica.get(&slot_key(task, entry.slot)).await?.and_then(|value| CompressedLog::run_of(&value));
-        let finished_at = DateTime::from_timestamp(entry.finished_at, 0);
+        let finished_at = Timestamp::from_second(entry.finished_at).ok();
         Ok(run.zip(finished_at).map(|(run, finished_at)| RepeatLog { run, finished_at }))
     }
 

@@ -129,7 +129,7 @@ impl LogWriter {
                     task,
                     run,
                     message: TAIL_LOST_MESSAGE.to_owned(),
-                    timestamp: clock::utc().timestamp(),
+                    timestamp: clock::wall().as_second(),
                 };
                 self.write(epoch, [&job].into_iter()).await;
             }
@@ -140,7 +140,7 @@ impl LogWriter {
     async fn write_active_logs(&self) {
         let lease = *self.lease.borrow();
         let Some(epoch) = lease.map(|lease| lease.epoch()) else { return };
-        let timestamp = clock::utc().timestamp();
+        let timestamp = clock::wall().as_second();
         let due_logs = self.logs.take_due_logs(epoch, clock::now().mono).into_iter();
         let jobs: Vec<Job> =
             due_logs.map(|live_log| Job::Store { epoch, live_log, timestamp, has_exited: false }).collect();
@@ -282,7 +282,7 @@ impl LogWriter {
     async fn prune(&self) {
         let lease = *self.lease.borrow();
         let Some(epoch) = lease.map(|lease| lease.epoch()).filter(|_| self.tasks.borrow().is_leader) else { return };
-        let (limits, now) = (self.effective_limits(), clock::utc().timestamp());
+        let (limits, now) = (self.effective_limits(), clock::wall().as_second());
         let mut batch = Batch::default();
         let indexes = match self.replica.list(INDEX_PREFIX).await {
             Ok(indexes) => indexes,

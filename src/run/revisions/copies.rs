@@ -243,7 +243,7 @@ impl LocalModuleReader {
         let definition = self.registry()?.local_config().machine().providers.definition(spec)?;
         let variables = plain_variables(spec);
         let (agent, instance, created_at) =
-            (view.observer.to_string(), local_process(view).0, clock::utc().timestamp());
+            (view.observer.to_string(), local_process(view).0, clock::wall().as_second());
         let mut revision = ModuleSnapshot {
             number: 1,
             definition: definition.clone(),

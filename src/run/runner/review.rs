@@ -234,7 +234,7 @@ impl PlanReview<'_> {
             run: self.run.start.run,
             agent: self.run.me.to_string(),
             epoch: self.run.start.epoch.0,
-            created_at_micros: clock::utc().timestamp_micros(),
+            created_at_micros: clock::wall().as_microsecond(),
             trigger: self.run.start.trigger.as_str().to_owned(),
             counts: [counts.add, counts.change, counts.destroy, counts.outputs],
             fingerprint: self.run.wait_for(self.hasher.fingerprint()).await?,

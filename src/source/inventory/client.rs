@@ -115,7 +115,7 @@ impl Client {
         }
         let path_suffix = if path.is_empty() { String::new() } else { format!(" for /{}", path.join("/")) };
         let failure = Failure::new(format_args!("{} returned {status}{path_suffix}", self.name))
-            .with_retry_after(retry_after::from_response(status, response.headers(), clock::utc()));
+            .with_retry_after(retry_after::from_response(status, response.headers(), clock::wall()));
         let body = self.body(response).await.unwrap_or_default();
         Err(Failure { status: Some(status.as_u16()), ..failure }.with_output(&self.redact(&error_message(&body))))
     }

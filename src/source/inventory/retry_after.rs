@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 use reqwest::StatusCode;
 use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 
@@ -12,13 +12,13 @@ pub(super) fn clamp_delay(seconds: u64) -> Duration {
 }
 
 /// The delay in the `Retry-After` header of a 429 or 5xx response. A date is relative to the server's clock, if known.
-pub(super) fn from_response(status: StatusCode, headers: &HeaderMap, now: DateTime<Utc>) -> Option<Duration> {
+pub(super) fn from_response(status: StatusCode, headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
     if status != StatusCode::TOO_MANY_REQUESTS && !status.is_server_error() {
         return None;
     }
     let text = |name| headers.get(name)?.to_str().ok();
-    let date = |name| Some(DateTime::parse_from_rfc2822(text(name)?).ok()?.timestamp());
-    let seconds_until_date = || u64::try_from(date(RETRY_AFTER)? - date(DATE).unwrap_or(now.timestamp())).ok();
+    let date = |name| Some(jiff::fmt::rfc2822::parse(text(name)?).ok()?.timestamp().as_second());
+    let seconds_until_date = || u64::try_from(date(RETRY_AFTER)? - date(DATE).unwrap_or(now.as_second())).ok();
     text(RETRY_AFTER)?.parse().ok().or_else(seconds_until_date).map(clamp_delay)
 }
 
@@ -40,7 +40,7 @@ mod tests {
             (404, "7", "", None),
         ] {
             let headers = HeaderMap::from_iter([(RETRY_AFTER, value.parse().unwrap()), (DATE, date.parse().unwrap())]);
-            let delay = from_response(StatusCode::from_u16(status).unwrap(), &headers, DateTime::UNIX_EPOCH);
+            let delay = from_response(StatusCode::from_u16(status).unwrap(), &headers, Timestamp::UNIX_EPOCH);
             assert_eq!(delay, expected.map(Duration::from_secs), "{status} {value} {date}");
         }
     }

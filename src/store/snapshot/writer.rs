@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use quorate_base::clock;
 use quorate_cluster::leadership::registers::{Registers, VERSION_KEY};
 use quorate_cluster::leadership::restore::complete;
@@ -182,11 +182,11 @@ impl Writer {
 /// Builds the header, leaving the fields that describe the contents empty.
 fn build_header(origin: Origin, registers: &Registers, blobs: &Blobs) -> Header {
     let Origin { cluster_name, cluster, epoch, agent, source } = origin;
-    let format_time = |time: DateTime<Utc>| time.to_rfc3339_opts(SecondsFormat::Secs, true);
+    let format_time = |time: Timestamp| format!("{time:.0}");
     let cluster_version = registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()?.inline()?.first().copied());
     let modified_at = fs::metadata(blobs.data_dir().join(FILE)).and_then(|file| file.modified()).ok();
     Header {
-        time: format_time(clock::utc()),
+        time: format_time(clock::wall()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_name,
         cluster_id: quorate_proto::hex(&cluster.0),
@@ -194,7 +194,10 @@ fn build_header(origin: Origin, registers: &Registers, blobs: &Blobs) -> Header 
         epoch: registers.values().map(|(write_version, _)| write_version.epoch).fold(epoch, Epoch::max).0,
         agent: agent.to_string(),
         source,
-        last_write: modified_at.filter(|_| source != Source::Leader).map(|time| format_time(time.into())),
+        last_write: modified_at
+            .filter(|_| source != Source::Leader)
+            .and_then(|time| time.try_into().ok())
+            .map(format_time),
         registers: 0,
         bytes: 0,
         keys: Vec::new(),

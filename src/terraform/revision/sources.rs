@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FileHashes, Package, RevisionContent};
@@ -124,7 +124,7 @@ impl LocalModules {
         let files = self.files(path)?;
         let times = files.versions().map(|(entry, _)| (entry.stamp.1, entry.stamp.2));
         let (seconds, nanoseconds) = times.chain([(directory.st_ctime, directory.st_ctime_nsec)]).max()?;
-        (clock::utc() - DateTime::from_timestamp(seconds, nanoseconds.try_into().ok()?)?).to_std().ok()
+        Duration::try_from(clock::wall() - Timestamp::new(seconds, nanoseconds.try_into().ok()?).ok()?).ok()
     }
 
     /// Reads a package, and puts its files into `content` under this key if they can be stored.
@@ -193,7 +193,7 @@ impl LocalModules {
         {
             return Ok(files.clone());
         }
-        let now = clock::utc().timestamp();
+        let now = clock::wall().as_second();
         let is_cacheable = entries.iter().all(|entry| entry.stamp.1 + CACHE_AGE_MIN < now);
         let variable_files = inodes(lock(&self.variable_files.0).iter());
         let files = Files::read(tree, entries, &variable_files);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{DateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp};
 use quorate_core::coordinator::{RecoveredData, RunReport};
 use quorate_core::definition::{Data, Query, TaskSpec};
 use quorate_core::records::Values;
@@ -23,15 +23,15 @@ type Definition = (String, String);
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     /// When each API-created task was requested.
-    created: BTreeMap<Definition, DateTime<Utc>>,
+    created: BTreeMap<Definition, Timestamp>,
     /// The API-created tasks that must stay in sync with Consul: they had a first run, and were not disabled or
     /// canceled.
     must_sync: BTreeSet<Definition>,
     /// The Consul value that each task last applied successfully.
     pub(super) applied: BTreeMap<Definition, u64>,
-    ticks: BTreeMap<RunId, (Definition, DateTime<Utc>)>,
+    ticks: BTreeMap<RunId, (Definition, Timestamp)>,
     /// The scheduled runs that must not repeat.
-    completed_ticks: BTreeSet<(Definition, DateTime<Utc>)>,
+    completed_ticks: BTreeSet<(Definition, Timestamp)>,
     /// The runs of file-defined tasks that started a process before the fault-free phase.
     runs: BTreeMap<RunId, TaskName>,
     /// When the latest acknowledged run request was sent, and when the latest such process started.
@@ -54,7 +54,7 @@ pub(super) fn consul_value(start: &StartAttempt) -> Option<u64> {
 }
 
 impl Checks {
-    pub(super) fn note_created(&mut self, spec: &TaskSpec, at: DateTime<Utc>, has_first_run: bool) {
+    pub(super) fn note_created(&mut self, spec: &TaskSpec, at: Timestamp, has_first_run: bool) {
         self.created.insert(definition(spec), at);
         self.must_sync.extend((has_first_run && !spec.queries().is_empty()).then(|| definition(spec)));
     }
@@ -147,8 +147,9 @@ impl World {
         self.stats.count("ticks");
         let task = definition(&start.spec);
         // A scheduled run may be due according to any leader's clock.
-        let error = if self.scenario.faults.contains(&Fault::SetClock) { CLOCK_ERROR_MAX } else { TimeDelta::zero() };
-        let is_odd = start.spec.condition == on_schedule(EVEN_SECONDS) && tick.timestamp() % 2 == 1;
+        let error =
+            if self.scenario.faults.contains(&Fault::SetClock) { CLOCK_ERROR_MAX } else { SignedDuration::ZERO };
+        let is_odd = start.spec.condition == on_schedule(EVEN_SECONDS) && tick.as_second() % 2 == 1;
         let is_earlier = self.checks.created.get(&task).is_some_and(|created| tick < *created - error);
         if is_odd || is_earlier || tick > self.wall() + error {
             self.fail("tick", format!("{task:?} runs for {tick}, which was not due"));

@@ -127,7 +127,7 @@ impl World {
         };
         let id = self.number();
         let spec = TaskSpec { description: id.to_string(), ..spec };
-        self.checks.note_created(&spec, self.wall().to_utc(), run == RunMode::Now);
+        self.checks.note_created(&spec, self.wall(), run == RunMode::Now);
         self.stats.add("first runs", u64::from(run == RunMode::Now));
         (spec, id)
     }

@@ -199,7 +199,7 @@ impl World {
     /// Records a leader's decision to start an attempt, and checks it against the window.
     pub(super) fn check_window(&mut self, life: ProcessId, start: &StartAttempt) {
         self.devices.decided_at.insert((start.run, start.attempt), self.now);
-        if start.task == CHAIN[2] && start.kind.applies() && self.time(life.host).wall.timestamp() % 3 == 2 {
+        if start.task == CHAIN[2] && start.kind.applies() && self.time(life.host).wall.as_second() % 3 == 2 {
             self.fail("window", format!("attempt {} of {} starts outside of its window", start.attempt, start.run));
         }
     }

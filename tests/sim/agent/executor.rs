@@ -120,7 +120,7 @@ impl World {
 
     fn accept_assignment(&mut self, life: ProcessId, leader: ProcessId, start: &StartAttempt) -> bool {
         let (started_at_micros, requested_at) =
-            (start.start_time(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
+            (start.start_time(self.time(leader.host).wall).as_microsecond(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
         let StartAttempt { run, attempt, epoch, .. } = *start;
         if executor.is_stopping

@@ -1,6 +1,6 @@
 //! Faults that occur at random times and clear automatically.
 
-use chrono::TimeDelta;
+use jiff::SignedDuration;
 use quorate_core::cluster::Cluster;
 use quorate_core::cluster::DiskFault;
 use quorate_core::coordinator::{Coordinator, Request};
@@ -9,7 +9,7 @@ use super::scenario::{MS, SECOND};
 use super::world::{ProcessId, World};
 use crate::leadership::clock::SimTime;
 
-pub(super) const CLOCK_ERROR_MAX: TimeDelta = TimeDelta::seconds(5);
+pub(super) const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {

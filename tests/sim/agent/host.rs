@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::TimeDelta;
+use jiff::SignedDuration;
 use quorate_core::attempt::SavedPlans;
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
@@ -65,7 +65,7 @@ pub(super) struct Host {
     /// Whether the agent next starts with an empty disk.
     pub(super) is_replaced: bool,
     /// How far ahead the host's wall clock is.
-    pub(super) wall_error: TimeDelta,
+    pub(super) wall_error: SignedDuration,
     pub(super) process: Option<Process>,
 }
 
@@ -133,7 +133,7 @@ impl Host {
             pending_successes: Vec::new(),
             stored_successes: Vec::new(),
             is_replaced: false,
-            wall_error: TimeDelta::zero(),
+            wall_error: SignedDuration::ZERO,
             process: None,
         }
     }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use chrono::TimeDelta;
+use jiff::SignedDuration;
 use quorate_core::coordinator::Request;
 use quorate_core::definition::TaskSpec;
 
@@ -37,7 +37,7 @@ pub(super) const DEFECTS: [(&str, Advisor); 3] = [
     // Every failure is followed by a retry, whatever blocks the task.
     ("promise", |task| match task.failed_run() {
         Some(run) if task.next_retry.is_none() => {
-            Next { action: NextAction::Retry, at: Some(run.end_time + TimeDelta::seconds(20)), ..LEADER(task) }
+            Next { action: NextAction::Retry, at: Some(run.end_time + SignedDuration::from_secs(20)), ..LEADER(task) }
         }
         _ => LEADER(task),
     }),
@@ -148,7 +148,8 @@ impl World {
             return Ok(());
         };
         let attempts = self.guarded.attempts;
-        let wait = (at - self.time(self.leader().unwrap().host).wall).num_microseconds().unwrap().max(0).unsigned_abs();
+        let wait =
+            (at.as_microsecond() - self.time(self.leader().unwrap().host).wall.as_microsecond()).max(0).unsigned_abs();
         // The step stays published until the start of its attempt is committed.
         if wait == 0 && self.now < self.guarded.last_attempt_at + SECOND / 50 {
             return Ok(());

@@ -121,8 +121,7 @@ impl World {
 
     /// Returns the writes that stage the snapshot, and the decision with the registers that it restores.
     fn prepare_restore(&mut self, life: ProcessId, epoch: Epoch) -> (Vec<Entry>, (Restore, Values)) {
-        let (id, (saved_epoch, values), now) =
-            (self.number(), self.restores.snapshot.clone().unwrap(), self.wall().to_utc());
+        let (id, (saved_epoch, values), now) = (self.number(), self.restores.snapshot.clone().unwrap(), self.wall());
         let cluster = self.process(life).unwrap().cluster.view().cluster.unwrap();
         let mut selection = RestoreBuilder::new(
             cluster,
@@ -132,8 +131,7 @@ impl World {
         let selected =
             values.into_iter().filter_map(|(key, value)| Some((key.clone(), selection.select(&key, value)?)));
         let mut values: Values = selected.collect();
-        let first =
-            restore::first_epoch(saved_epoch, epoch.next(), now.timestamp_millis().try_into().unwrap()).unwrap();
+        let first = restore::first_epoch(saved_epoch, epoch.next(), now.as_millisecond().try_into().unwrap()).unwrap();
         let additions =
             selection.extra_entries(&Pause::new("operator".to_owned(), "restored".to_owned(), now, None), first);
         values.extend(additions.into_iter().map(|entry| (entry.key, entry.value.unwrap())));

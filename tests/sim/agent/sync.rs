@@ -167,7 +167,7 @@ impl World {
             }
             [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(&behind.reason.text),
             // Do not wait for a scheduled run in the year 2090.
-            [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {
+            [] if behind.reason.until().is_some_and(|end| (end - self.wall()).as_hours() >= 24) => {
                 Request::Run { caller, task }
             }
             // The scenario's operator handles approvals, resumes and state moves.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_core::coordinator::{CallId, Time};
 use quorate_core::rules::Rules;
 use quorate_core::task::RunId;
@@ -313,14 +313,16 @@ impl World {
         [(a, b), (b, a)].iter().all(|link| !self.cuts.contains(link) && !self.tcp_cuts.contains(link))
     }
 
-    pub(super) fn wall(&self) -> DateTime<Local> {
-        DateTime::from_timestamp_micros(WALL_CLOCK_START + i64::try_from(self.now).unwrap())
-            .unwrap()
-            .with_timezone(&Local)
+    pub(super) fn wall(&self) -> Timestamp {
+        Timestamp::from_microsecond(WALL_CLOCK_START + i64::try_from(self.now).unwrap()).unwrap()
     }
 
     pub(super) fn time(&self, host: usize) -> Time {
-        Time { now: self.hosts[host].clock.now(self.now), wall: self.wall() + self.hosts[host].wall_error }
+        Time {
+            now: self.hosts[host].clock.now(self.now),
+            wall: self.wall() + self.hosts[host].wall_error,
+            zone: &quorate_core::time::UTC,
+        }
     }
 
     /// Returns a unique number.

@@ -91,7 +91,7 @@ impl Source for Events {
         out.back_off();
         if !std::mem::replace(&mut self.reported_no_leader, true) {
             let error: Option<Failure> = serde_json::from_slice(&response.body).ok();
-            let timestamp = rfc3339(quorate_base::clock::utc());
+            let timestamp = rfc3339(quorate_base::clock::wall());
             let (kind, action) = ("leadership".to_owned(), "lost".to_owned());
             let lost_event = EventBody {
                 kind,

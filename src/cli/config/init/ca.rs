@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -12,11 +12,11 @@ use x509_parser::extensions::GeneralName;
 
 use super::machine::Machine;
 
-const CA_LIFETIME: TimeDelta = TimeDelta::days(20 * 365);
+const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(20 * 365 * 24);
 /// Apple platforms reject server certificates that are valid for more than 825 days.
-const CERTIFICATE_LIFETIME: TimeDelta = TimeDelta::days(2 * 365);
+const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(2 * 365 * 24);
 /// How far certificates are backdated to tolerate clock skew.
-const CLOCK_TOLERANCE: TimeDelta = TimeDelta::days(1);
+const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_hours(24);
 
 /// The cluster CA. The name is derived from the key, so the key is enough to load it.
 pub(super) struct CertificateAuthority {
@@ -33,12 +33,12 @@ impl CertificateAuthority {
     }
 
     /// Returns the PEM-encoded CA certificate.
-    pub(super) fn ca_certificate(&self, now: DateTime<Utc>) -> Result<String, String> {
+    pub(super) fn ca_certificate(&self, now: Timestamp) -> Result<String, String> {
         Ok(self.ca_parameters(now).self_signed(&self.key).map_err(|error| error.to_string())?.pem())
     }
 
     /// Issues a PEM-encoded server certificate for `key`. The first SAN is the machine's address.
-    pub(super) fn issue(&self, machine: &Machine, key: &str, now: DateTime<Utc>) -> Result<String, String> {
+    pub(super) fn issue(&self, machine: &Machine, key: &str, now: Timestamp) -> Result<String, String> {
         let mut names = vec![machine.host.clone()];
         if DnsName::try_from(machine.id.as_str()).is_ok() {
             names.push(machine.id.clone());
@@ -58,7 +58,7 @@ impl CertificateAuthority {
         certificate.issuer == format!("CN={}", self.name)
     }
 
-    fn ca_parameters(&self, now: DateTime<Utc>) -> CertificateParams {
+    fn ca_parameters(&self, now: Timestamp) -> CertificateParams {
         let mut params = parameters(&self.name, now, CA_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -66,11 +66,11 @@ impl CertificateAuthority {
     }
 }
 
-fn parameters(name: &str, now: DateTime<Utc>, lifetime: TimeDelta) -> CertificateParams {
+fn parameters(name: &str, now: Timestamp, lifetime: SignedDuration) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
-    parameters.not_before = SystemTime::from(now - CLOCK_TOLERANCE).into();
-    parameters.not_after = SystemTime::from(now + lifetime).into();
+    parameters.not_before = (SystemTime::UNIX_EPOCH + (now - CLOCK_TOLERANCE).as_duration().unsigned_abs()).into();
+    parameters.not_after = (SystemTime::UNIX_EPOCH + (now + lifetime).as_duration().unsigned_abs()).into();
     // The default serial number is derived from the key. Renewals reuse the key, and browsers reject duplicate serials.
     parameters.serial_number = Some(uuid::Uuid::new_v4().as_bytes().to_vec().into());
     parameters
@@ -92,7 +92,7 @@ pub(super) struct Certificate {
     issuer: String,
     /// The first subject alternative name, or an empty string.
     pub(super) host: String,
-    pub(super) expires: DateTime<Utc>,
+    pub(super) expires: Timestamp,
 }
 
 impl Certificate {
@@ -108,7 +108,7 @@ impl Certificate {
             },
             _ => String::new(),
         };
-        let expires = DateTime::from_timestamp(certificate.validity().not_after.timestamp(), 0)?;
+        let expires = Timestamp::from_second(certificate.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX);
         Some(Self { issuer: certificate.issuer().to_string(), host, expires })
     }
 }

@@ -12,7 +12,7 @@ use crate::cli::wrap::width;
 /// If more tasks need the same command, it is shown once, with a placeholder.
 const REPEATS_MAX: usize = 2;
 /// An operator who has fixed the cause would not wait this long for the next retry.
-const LONG_BACKOFF: chrono::TimeDelta = chrono::TimeDelta::minutes(2);
+const LONG_BACKOFF: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
 
 /// Renders a paragraph with the steps for these tasks. Empty if there are none.
 pub(in crate::cli) fn render(rows: &[Digest<'_>], view: View) -> String {
@@ -61,8 +61,8 @@ fn steps(row: &Digest<'_>) -> Vec<StepBody> {
     // The status or the pause notice explains these.
     for obstacle in row.obstacles.iter().filter(|it| !it.name.is_any(&[ObstacleKind::Paused, ObstacleKind::Disabled])) {
         let advice = row.task.advice_for(obstacle);
-        let ends_at = advice.when.and_then(|when| time::parse(&when.at, &row.now));
-        let is_distant = ends_at.is_some_and(|at| at - row.now > LONG_BACKOFF);
+        let ends_at = advice.when.and_then(|when| time::parse(&when.at));
+        let is_distant = ends_at.is_some_and(|at| at - row.now.timestamp > LONG_BACKOFF);
         steps.extend(advice.steps.into_iter().filter(|step| step.effect != StepEffect::Hasten || is_distant));
     }
     steps

@@ -1,6 +1,5 @@
 //! Removes the repetition between the verdict, the problems and the task rows.
 
-use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, SourceFaultBody};
 use quorate_cluster::collections::Sort as _;
@@ -10,6 +9,7 @@ use crate::cli::color::clean;
 use crate::cli::status::attention::resources_to_check;
 use crate::cli::status::digest::Digest;
 use crate::cli::time;
+use crate::cli::time::LocalTime;
 
 /// Returns the problems that need a paragraph, and removes their errors from the rows.
 pub(super) fn condense(
@@ -17,7 +17,7 @@ pub(super) fn condense(
     cluster: &Cluster,
     tasks: Option<&ClusterTasksBody>,
     rows: &mut [Digest<'_>],
-    now: DateTime<FixedOffset>,
+    now: LocalTime,
 ) -> Vec<ProblemBody> {
     let is_repeated = |problem: &ProblemBody| match problem.kind.known() {
         Some(AttentionKind::NoLeader | AttentionKind::Down) => true,
@@ -81,7 +81,7 @@ fn state_once(fault: &SourceFaultBody, paragraphs: &mut [ProblemBody], rows: &mu
 }
 
 /// Merges the members that do not respond into one problem, with the advice that works at this moment.
-fn absent_members(problems: &[ProblemBody], cluster: &Cluster, now: DateTime<FixedOffset>) -> Option<ProblemBody> {
+fn absent_members(problems: &[ProblemBody], cluster: &Cluster, now: LocalTime) -> Option<ProblemBody> {
     let is_absent = |it: &&ProblemBody| {
         it.kind == AttentionKind::Down || it.kind == AttentionKind::Stopped && cluster.leader.is_none()
     };

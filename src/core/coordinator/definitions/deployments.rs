@@ -10,7 +10,7 @@ mod report;
 
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
 
 pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use crate::access::Caller;
@@ -245,10 +245,10 @@ fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), Chang
 /// Rejects a definition that would let the task apply while the current definition's window is closed.
 fn check_keeps_window(rollback_spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &rollback_spec.name;
-    let now = state.time.wall.to_utc();
+    let now = state.time.wall;
     let closed_window = |spec: &TaskSpec| state.tasks.view().closed_window(spec, now);
     let Some(current_closure) = state.registry.task(task).as_ref().and_then(closed_window) else { return Ok(()) };
-    let never = DateTime::<Utc>::MAX_UTC;
+    let never = Timestamp::MAX;
     let opens_at = closed_window(rollback_spec).map_or(now, |window| window.until.unwrap_or(never));
     if opens_at >= current_closure.until.unwrap_or(never) {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Obstacles and holds caused by a task's revisions or by the agents' configuration files.
 
-use chrono::DateTime;
+use jiff::Timestamp;
 
 use super::desired;
 use crate::coordinator::state::State;
@@ -135,9 +135,9 @@ fn changed_restriction(a: &TaskSpec, b: &TaskSpec) -> Option<&'static str> {
 fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
     let candidate = task.latest().filter(|latest| latest.number != task.record.current)?;
     let rejection = candidate.last_rejection()?;
-    let retry_hint = match rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0)) {
+    let retry_hint = match rejection.retry_at.and_then(|at| Timestamp::from_second(at).ok()) {
         _ if candidate.rejection.is_none() => "The next run retries it".to_owned(),
-        Some(at) => format!("The leader retries it at {at}, on reload and on a requested run"),
+        Some(at) => format!("The leader retries it at {}, on reload and on a requested run", at.strftime("%F %T UTC")),
         None => "A reload or a requested run retries it".to_owned(),
     };
     let is_deferrable = candidate.rejection.is_some() && task.retry_may_wait();

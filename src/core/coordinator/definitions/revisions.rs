@@ -349,7 +349,7 @@ pub(crate) fn store_validated(
             definitions::store(task, state);
         }
     } else if in_use.owner == state.registry.id(task) {
-        state.registry.validate(TaskRevision::clone(&in_use.revision), state.time.wall.timestamp());
+        state.registry.validate(TaskRevision::clone(&in_use.revision), state.time.wall.as_second());
     } else if in_use.owner == Some(state.registry.entry(task).record.id) && kind.applies() {
         // The task was removed during this run. Its pinned versions stay with the state that the run writes.
         state.registry.retain_orphan_revision(&in_use.revision);
@@ -374,7 +374,7 @@ pub(crate) fn record_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, s
         Outcome::Cancelled(_) | Outcome::Interrupted(_) if attempt.is_journaled => RevisionOutcome::Failed,
         _ => return,
     };
-    state.registry.record_outcome(task, in_use.revision.number, outcome, state.time.wall.timestamp());
+    state.registry.record_outcome(task, in_use.revision.number, outcome, state.time.wall.as_second());
 }
 
 /// Returns the revision number that this event's run used, if known.
@@ -382,7 +382,7 @@ pub(super) fn event_revision_number(event: &RunEvent, task: &Task) -> Option<u64
     // Earlier releases did not record the number. A run picks up edits after it starts, so only the module ID
     // identifies the revision.
     let time = if event.revision.is_some() { event.end_time } else { event.start_time };
-    let is_match = |it: &&Arc<TaskRevision>| it.created_at <= time.timestamp() && it.id() == event.revision;
+    let is_match = |it: &&Arc<TaskRevision>| it.created_at <= time.as_second() && it.id() == event.revision;
     event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_match)?.number))
 }
 
@@ -398,7 +398,7 @@ pub(crate) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
             _ => RevisionOutcome::Failed,
         };
         if let Some(number) = event_revision_number(event, &task) {
-            state.registry.record_outcome(name, number, outcome, state.time.wall.timestamp());
+            state.registry.record_outcome(name, number, outcome, state.time.wall.as_second());
         }
     }
 }
@@ -422,7 +422,7 @@ pub(crate) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome
             reason = format!("{reason}. {advice}");
             state.tasks.histories().set_advice(task, run, advice);
         }
-        state.registry.reject(task, revision.number, reason, state.time.wall.timestamp());
+        state.registry.reject(task, revision.number, reason, state.time.wall.as_second());
         if callers::rejected_revision(task, state) == Some(revision.number) {
             state.tasks.requests().requeue_requests(task, state.time.moment());
         }

@@ -31,7 +31,7 @@ pub(crate) fn recover(
             break;
         }
         // A start time in the future comes from a clock that was ahead.
-        let elapsed = time.wall.timestamp_micros().saturating_sub(entry.start.as_ref().map_or(0, |start| start.at));
+        let elapsed = time.wall.as_microsecond().saturating_sub(entry.start.as_ref().map_or(0, |start| start.at));
         let elapsed = std::time::Duration::from_micros(elapsed.try_into().unwrap_or_default());
         targets.inherit(&entry.targets, (!entry.finished).then_some((task, entry.run)), elapsed, time.now.mono);
     }

@@ -30,7 +30,7 @@ impl AfterRestore {
     ) -> BTreeMap<TaskName, Vec<Hold>> {
         let Some(restore_point) = &mut self.0 else { return stored };
         let Some(mut merged) = restore_point.holds.take() else { return stored };
-        restore_point.at = restore_point.at.max(state.time.wall.timestamp());
+        restore_point.at = restore_point.at.max(state.time.wall.as_second());
         for (task, cluster_holds) in stored {
             let holds = merged.entry(task.clone()).or_default();
             for hold in cluster_holds.into_iter().filter(|hold| hold.reason.implies_stale_state()) {
@@ -68,7 +68,7 @@ impl AfterRestore {
                 let run_start =
                     run.and_then(|run| run.start.as_ref()).map(|run_start| run_start.at.div_euclid(1_000_000));
                 history.due_since = history.due_since.max(Some(restore_point.at)).max(run_start);
-                history.sync.tick.take_if(|tick| tick.time().timestamp() <= restore_point.at);
+                history.sync.tick.take_if(|tick| tick.time().as_second() <= restore_point.at);
             }
             let has_run_since = history.events.front().is_some_and(|event| event.epoch >= restore_point.epoch.0);
             if !has_run_since && rules.is_enabled(Rule::NoSkipAfterRestore) {

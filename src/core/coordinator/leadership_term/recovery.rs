@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
@@ -548,9 +548,9 @@ fn close_run(task: &TaskName, run: &JournalEntry, state: &mut State) {
 const LEADER_LOST: &str = "its leader was lost before the run finished";
 
 /// Builds the event for an interrupted run, if its start is known.
-fn interrupted_event(run: &JournalEntry, end_time: DateTime<Local>) -> Option<RunEvent> {
+fn interrupted_event(run: &JournalEntry, end_time: Timestamp) -> Option<RunEvent> {
     let start = run.start.as_ref()?;
-    let started_at = DateTime::from_timestamp_micros(start.at)?.into();
+    let started_at = Timestamp::from_microsecond(start.at).ok()?;
     Some(RunEvent {
         end_time,
         error: Some(LEADER_LOST.to_owned()),
@@ -580,7 +580,7 @@ mod tests {
     #[test]
     fn an_interrupted_run_event_has_the_revision_number() {
         let lost = JournalEntry { revision: Some(3), ..entered(1, false) };
-        assert_eq!(interrupted_event(&lost, DateTime::UNIX_EPOCH.into()).unwrap().revision_number, Some(3));
+        assert_eq!(interrupted_event(&lost, Timestamp::UNIX_EPOCH).unwrap().revision_number, Some(3));
     }
 
     #[test]
@@ -596,7 +596,7 @@ mod tests {
 
     #[test]
     fn a_run_that_was_cancelled_before_its_journal_entry_is_the_newest() {
-        let event = |number| interrupted_event(&entered(number, false), DateTime::UNIX_EPOCH.into()).unwrap();
+        let event = |number| interrupted_event(&entered(number, false), Timestamp::UNIX_EPOCH).unwrap();
         let events = [RunEvent { result: RunResult::Cancelled, ..event(2) }, event(1)].into();
         let history = SavedHistory { events, ..SavedHistory::default() };
         let latest = |in_journal| newest_apply(Some(&entered(in_journal, false)), Some(&history));
@@ -605,7 +605,7 @@ mod tests {
 
     #[test]
     fn an_inspection_does_not_count_as_the_run_after_a_cancelled_one() {
-        let events = interrupted_event(&entered(1, false), DateTime::UNIX_EPOCH.into()).into_iter().collect();
+        let events = interrupted_event(&entered(1, false), Timestamp::UNIX_EPOCH).into_iter().collect();
         let history = SavedHistory { events, ..SavedHistory::default() };
         let latest = |is_read_only| newest_apply(Some(&entered(2, is_read_only)), Some(&history));
         assert_eq!((latest(true), latest(false)), (Some(RunId::from_u128(1)), Some(RunId::from_u128(2))));

@@ -86,7 +86,7 @@ impl LeadershipState {
     pub(in crate::coordinator) fn restore_cooldown(&mut self, record: Option<StepDownRecord>, state: &mut State) {
         let Some((term, record)) = self.term.as_mut().zip(record) else { return };
         let local_id = state.settings.local_id.as_str();
-        let until = state.time.now.mono + remaining_cooldown(record.at, state.time.wall.timestamp());
+        let until = state.time.now.mono + remaining_cooldown(record.at, state.time.wall.as_second());
         term.cooldown = match record.successor {
             Some(successor) => (successor == local_id).then_some(Cooldown { member: None, until }),
             None if record.member == local_id => None,
@@ -186,7 +186,7 @@ fn reject(caller: CallId, reason: String, state: &mut State) {
 fn store_request(successor: Option<&MemberId>, state: &mut State) {
     let record = StepDownRecord {
         member: state.settings.local_id.to_string(),
-        at: state.time.wall.timestamp(),
+        at: state.time.wall.as_second(),
         successor: successor.map(ToString::to_string),
     };
     state.recorder.write([STEPPED_DOWN.put("", &record)]);

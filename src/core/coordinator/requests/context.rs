@@ -126,7 +126,7 @@ impl<'a> Context<'a> {
     pub(crate) fn delete(&mut self, task: &TaskName, caller: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
         rollout::check_removal(task, self.state)?;
-        match self.state.registry.delete(task, caller.to_stored(), time.wall.timestamp()) {
+        match self.state.registry.delete(task, caller.to_stored(), time.wall.as_second()) {
             Ok(()) => {
                 task_removal::begin(task, self.state);
                 self.state.tasks.definitions().remove(task, time.moment());
@@ -148,7 +148,7 @@ impl<'a> Context<'a> {
         let state = &mut *self.state;
         let is_newly_enabled = enabled && state.registry.task(task).is_some_and(|spec| !spec.enabled);
         state.tasks.definitions().set_enabled(task, enabled, state.time.moment())?;
-        state.registry.set_enabled(task, enabled, caller.to_stored(), state.time.wall.timestamp());
+        state.registry.set_enabled(task, enabled, caller.to_stored(), state.time.wall.as_second());
         definitions::store(task, state);
         state.term.callers.mark_stale(task);
         if is_newly_enabled {
@@ -268,7 +268,7 @@ impl<'a> Context<'a> {
         }
         let decided_by = caller.to_stored();
         info!(task = task.as_str(), %plan, by = decided_by, "{}", if approved { "plan approved" } else { "plan rejected" });
-        let decision = ApprovalDecision { plan, approved, by: decided_by, at: state.time.wall.timestamp() };
+        let decision = ApprovalDecision { plan, approved, by: decided_by, at: state.time.wall.as_second() };
         state.recorder.write([APPROVAL.put(task, &decision)]);
         let decided_plan = PlanView { decision: Some(decision), ..PlanView::clone(latest_plan) };
         state.set_plan(task, decided_plan.clone());

@@ -57,7 +57,7 @@ pub(super) fn handle_enabled(task: &TaskName, run: RunId, requested_by: String, 
         return;
     }
     if let Some(number) = number {
-        state.registry.record_outcome(task, number, RevisionOutcome::Succeeded, state.time.wall.timestamp());
+        state.registry.record_outcome(task, number, RevisionOutcome::Succeeded, state.time.wall.as_second());
     }
     // For the first-run check, a real apply of this module is better, because its resources are known.
     if let Some(module) = module.filter(|it| previous_module != Some(*it)) {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, TimeDelta};
+use jiff::Timestamp;
 use tracing::{info, warn};
 
 use crate::access::Caller;
@@ -15,6 +15,7 @@ use crate::coordinator::state::State;
 use crate::records::{PAUSE, Pause, RESUMED, TASK, Values};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, TaskName};
+use crate::time;
 
 /// How often to compare the wall clock with a pause's expiry time. Timers do not detect clock adjustments.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,7 +35,7 @@ impl StoredPause {
             Some((_, Some(pause))) => Self::Paused(pause),
             Some((_, None)) => {
                 let reason = "the stored pause cannot be read; a newer version may have written it".to_owned();
-                Self::Paused(Pause::new("an unknown caller".to_owned(), reason, DateTime::UNIX_EPOCH, None))
+                Self::Paused(Pause::new("an unknown caller".to_owned(), reason, Timestamp::UNIX_EPOCH, None))
             }
             None if TASK.scan(values).next().is_none() && RESUMED.scan(values).next().is_none() => Self::New,
             None => Self::Running,
@@ -54,7 +55,7 @@ pub(crate) fn recover(stored: StoredPause, state: &mut State) {
             let reason = "the new cluster is waiting for `quorate snapshot restore` or `quorate resume`; resuming \
                           without a restore may create existing resources again"
                 .to_owned();
-            begin(Pause::new("start -paused".to_owned(), reason, state.time.wall.to_utc(), None), state);
+            begin(Pause::new("start -paused".to_owned(), reason, state.time.wall, None), state);
         }
         StoredPause::Paused(_) | StoredPause::New | StoredPause::Running => set(None, state),
     }
@@ -67,8 +68,8 @@ pub(super) fn pause(
     duration: Option<Duration>,
     state: &mut State,
 ) -> Result<(), ChangeError> {
-    let now = state.time.wall.to_utc();
-    let expiry_after = |duration| now.checked_add_signed(TimeDelta::from_std(duration).ok()?);
+    let now = state.time.wall;
+    let expiry_after = |duration| now.checked_add(duration).ok();
     let too_long = || ChangeError::Invalid("the pause is too long: omit the duration".to_owned());
     let until = duration.map(|duration| expiry_after(duration).ok_or_else(too_long)).transpose()?;
     let previous = state.term.pause.current.clone();
@@ -79,7 +80,7 @@ pub(super) fn pause(
 }
 
 fn begin(pause: Pause, state: &mut State) {
-    let until = pause.until().map(|until| until.to_rfc3339());
+    let until = pause.until().map(|until| format!("{:.3}", time::in_zone(until, &time::UTC)));
     warn!(by = pause.by, reason = pause.reason, until, "the cluster is paused: automatic runs are suspended");
     state.recorder.write([PAUSE.put("", &pause)]);
     set(Some(pause), state);
@@ -89,7 +90,7 @@ fn begin(pause: Pause, state: &mut State) {
 pub(super) fn resume(resumed_by: &str, state: &mut State) -> Option<Arc<Pause>> {
     let lifted_pause = state.term.pause.current.clone()?;
     info!(by = resumed_by, "cluster resumed; tasks are catching up");
-    state.recorder.write([PAUSE.delete(""), RESUMED.put("", &state.time.wall.timestamp())]);
+    state.recorder.write([PAUSE.delete(""), RESUMED.put("", &state.time.wall.as_second())]);
     set(None, state);
     Some(lifted_pause)
 }
@@ -129,7 +130,7 @@ pub(crate) fn schedule_expiry_check(may_resume: bool, state: &mut State) {
         return;
     }
     let until = state.term.pause.current.as_ref().and_then(|it| it.until());
-    let remaining = until.map(|until| (until - state.time.wall.to_utc()).to_std().unwrap_or_default());
+    let remaining = until.map(|until| time::elapsed(state.time.wall, until));
     state.term.pause.check_at = remaining.map(|remaining| state.time.now.mono + remaining.min(CLOCK_CHECK_INTERVAL));
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chrono::{Local, TimeZone};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::{BootNonce, MemberId};
 use tracing::{debug, info, warn};
@@ -305,7 +305,7 @@ impl Delegator {
             run,
             executor: process.id.clone(),
             trigger,
-            started_at: Local.timestamp_micros(query.started_at_micros).single().unwrap_or(now.wall),
+            started_at: Timestamp::from_microsecond(query.started_at_micros).unwrap_or(now.wall),
             attempt: query.attempt,
             tickets: query.tickets.clone(),
             inputs_hash: stored_inputs.as_ref().map(|stored| stored.hash),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use chrono::TimeDelta;
 use quorate_proto::MemberId;
 use tracing::{info, warn};
 
@@ -98,8 +97,7 @@ fn handle_late_exit(
 ) {
     let now = state.time.moment();
     let time_since_exit = time_since_exit.filter(|_| state.settings.rules.is_enabled(Rule::StaleRunIsRepaired));
-    let exited_at = time_since_exit
-        .and_then(|time_since_exit| now.wall.checked_sub_signed(TimeDelta::from_std(time_since_exit).ok()?));
+    let exited_at = time_since_exit.and_then(|time_since_exit| now.wall.checked_sub(time_since_exit).ok());
     if state.tasks.histories().handle_late_exit(task, run, exited_at, now) {
         warn!(task = task.as_str(), %run, member = %agent, "a stale run outlived a later apply, so the task is out of sync");
         state.clear_cancellation(task);

@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_proto::{Epoch, MemberId};
 
@@ -144,7 +144,7 @@ impl EventReplay {
 struct Cursor {
     /// The latest published run and its epoch.
     latest_run: Option<(RunId, u64)>,
-    drift_start: Option<DateTime<Local>>,
+    drift_start: Option<Timestamp>,
 }
 
 /// A run with a start event but no end event yet.
@@ -288,7 +288,7 @@ impl Events {
     }
 
     /// Returns the queued events. Call it after the changed histories have been written.
-    pub(crate) fn take(&mut self, tasks: &Tasks, now: DateTime<Local>) -> Vec<TaskEvent> {
+    pub(crate) fn take(&mut self, tasks: &Tasks, now: Timestamp) -> Vec<TaskEvent> {
         for run in std::mem::take(&mut self.maybe_finished) {
             if self.open_runs.contains_key(&run)
                 && !tasks.view().is_in_progress(run)
@@ -303,7 +303,7 @@ impl Events {
 
 impl OpenRun {
     /// Builds the end event for a run that has no history entry.
-    fn into_end_event(self, epoch: Epoch, now: DateTime<Local>) -> TaskEvent {
+    fn into_end_event(self, epoch: Epoch, now: Timestamp) -> TaskEvent {
         let Self { task, run, last_outcome } = self;
         let (outcome, exit_code) =
             last_outcome.unwrap_or_else(|| (Outcome::Interrupted("the task no longer exists".to_owned()), None));
@@ -330,7 +330,7 @@ impl OpenRun {
     }
 }
 
-fn drift_start_time(drift: Option<&DriftState>) -> Option<DateTime<Local>> {
+fn drift_start_time(drift: Option<&DriftState>) -> Option<Timestamp> {
     Some(drift?.detected.as_ref()?.since)
 }
 

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use crate::cluster::RunSuccess;
 use crate::rules::Rules;
@@ -35,7 +35,7 @@ pub fn success_report_for(start: &StartAttempt, rules: Rules) -> Option<RunSucce
 pub(crate) struct ReportedSuccess {
     pub(crate) success: RunSuccess,
     /// When this agent first learned of the success.
-    pub(crate) received_at: DateTime<Local>,
+    pub(crate) received_at: Timestamp,
     /// Whether this agent executed the run.
     is_local: bool,
     broadcasts_left: u8,
@@ -53,7 +53,7 @@ pub(crate) struct Successes {
 impl Successes {
     /// Records a success and schedules its broadcast to the voters. `is_local` means that this agent executed the run
     /// and lost leadership.
-    pub(crate) fn record(&mut self, success: RunSuccess, is_local: bool, received_at: DateTime<Local>) {
+    pub(crate) fn record(&mut self, success: RunSuccess, is_local: bool, received_at: Timestamp) {
         let reported = ReportedSuccess { success, received_at, is_local, broadcasts_left: BROADCAST_COUNT };
         match self.reports.iter_mut().find(|it| it.success.run == success.run) {
             Some(existing) if is_local => *existing = ReportedSuccess { received_at: existing.received_at, ..reported },
@@ -104,9 +104,9 @@ mod tests {
     #[test]
     fn a_success_is_broadcast_until_sent_three_times_while_a_leader_exists() {
         let mut successes = Successes::default();
-        successes.record(success(1), true, DateTime::UNIX_EPOCH.into());
+        successes.record(success(1), true, Timestamp::UNIX_EPOCH);
         let mut told = |has_leader, periods| {
-            successes.record(success(1), false, DateTime::UNIX_EPOCH.into());
+            successes.record(success(1), false, Timestamp::UNIX_EPOCH);
             (successes.take_due(has_leader, BROADCAST_INTERVAL * periods).len(), successes.local_broadcasts_done())
         };
         assert!((0..50).all(|periods| told(false, periods) == (1, false)));
@@ -118,7 +118,7 @@ mod tests {
     fn the_oldest_success_is_evicted() {
         let mut successes = Successes::default();
         for number in 0..=MAX_REPORTS as u128 {
-            successes.record(success(number), false, DateTime::UNIX_EPOCH.into());
+            successes.record(success(number), false, Timestamp::UNIX_EPOCH);
         }
         assert_eq!([0, 1].map(|number| successes.for_run(success(number).run).is_some()), [false, true]);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike, Weekday};
+use jiff::civil::{Date, DateTime, Time, Weekday};
 use serde::Serialize;
 
 /// The earliest supported year.
@@ -57,7 +57,7 @@ impl Calendar {
     }
 
     /// Returns the first matching second at or after `from`, or `None` if there is none up to [`YEAR_MAX`].
-    pub(super) fn at_or_after(&self, from: NaiveDateTime) -> Option<NaiveDateTime> {
+    pub(super) fn at_or_after(&self, from: DateTime) -> Option<DateTime> {
         let mut date = from.date();
         let mut time = Some(from.time());
         loop {
@@ -66,27 +66,27 @@ impl Calendar {
             if matching_year > YEAR_MAX {
                 return None;
             }
-            let year_start = NaiveDate::from_ymd_opt(i32::try_from(matching_year).ok()?, 1, 1)?;
+            let year_start = Date::new(i16::try_from(matching_year).ok()?, 1, 1).ok()?;
             if date < year_start {
                 date = year_start;
                 time = None;
             }
             if !has_bit(self.months, date.month()) {
-                date = date.with_day(1)?.checked_add_months(chrono::Months::new(1))?;
+                date = date.last_of_month().tomorrow().ok()?;
                 time = None;
                 continue;
             }
             if self.matches_day(date)
-                && let Some(matching_time) = self.time_at_or_after(time.unwrap_or(NaiveTime::MIN))
+                && let Some(matching_time) = self.time_at_or_after(time.unwrap_or(Time::MIN))
             {
-                return Some(date.and_time(matching_time));
+                return Some(date.to_datetime(matching_time));
             }
-            date = date.succ_opt()?;
+            date = date.tomorrow().ok()?;
             time = None;
         }
     }
 
-    fn time_at_or_after(&self, from: NaiveTime) -> Option<NaiveTime> {
+    fn time_at_or_after(&self, from: Time) -> Option<Time> {
         let hour = from.hour();
         let minute = from.minute();
         let second = from.second();
@@ -96,17 +96,17 @@ impl Calendar {
             if has_bit(self.minutes, minute)
                 && let Some(second) = next_set_bit(self.seconds, second)
             {
-                return NaiveTime::from_hms_opt(hour, minute, second);
+                return Time::new(hour, minute, second, 0).ok();
             }
             if let Some(minute) = next_set_bit(self.minutes, minute + 1) {
-                return NaiveTime::from_hms_opt(hour, minute, first_second);
+                return Time::new(hour, minute, first_second, 0).ok();
             }
         }
-        NaiveTime::from_hms_opt(next_set_bit(self.hours, hour + 1)?, first_minute, first_second)
+        Time::new(next_set_bit(self.hours, hour + 1)?, first_minute, first_second, 0).ok()
     }
 
     /// Whether `date` matches. As in Vixie cron, if both day fields are restricted, either may match.
-    fn matches_day(&self, date: NaiveDate) -> bool {
+    fn matches_day(&self, date: Date) -> bool {
         match (self.month_days.any, self.week_days.any) {
             (true, true) => true,
             (true, false) => self.week_days.matches(date),
@@ -117,8 +117,8 @@ impl Calendar {
 }
 
 impl MonthDays {
-    fn matches(&self, date: NaiveDate) -> bool {
-        let last_day = last_day_of_month(date);
+    fn matches(&self, date: Date) -> bool {
+        let last_day = date.days_in_month();
         has_bit(self.days, date.day())
             || (self.last && date.day() == last_day)
             || (self.last_workday && nearest_workday(date, last_day) == Some(date.day()))
@@ -128,36 +128,31 @@ impl MonthDays {
 }
 
 impl WeekDays {
-    fn matches(&self, date: NaiveDate) -> bool {
-        let weekday = date.weekday().num_days_from_sunday();
+    fn matches(&self, date: Date) -> bool {
+        let weekday = date.weekday().to_sunday_zero_offset();
         let week = usize::try_from((date.day() - 1) / 7).unwrap_or(usize::MAX);
         has_bit(self.days, weekday)
-            || (has_bit(self.last, weekday) && date.day() + 7 > last_day_of_month(date))
+            || (has_bit(self.last, weekday) && date.day() + 7 > date.days_in_month())
             || self.nth.get(week).is_some_and(|days| has_bit(*days, weekday))
     }
 }
 
 /// Returns the working day nearest to `day` within the month of `date`.
-fn nearest_workday(date: NaiveDate, day: u32) -> Option<u32> {
-    let target = date.with_day(day)?;
+fn nearest_workday(date: Date, day: i8) -> Option<i8> {
+    let target = date.with().day(day).build().ok()?;
     Some(match target.weekday() {
-        Weekday::Sat if day == 1 => 3,
-        Weekday::Sat => day - 1,
-        Weekday::Sun if day == last_day_of_month(date) => day - 2,
-        Weekday::Sun => day + 1,
+        Weekday::Saturday if day == 1 => 3,
+        Weekday::Saturday => day - 1,
+        Weekday::Sunday if day == date.days_in_month() => day - 2,
+        Weekday::Sunday => day + 1,
         _ => day,
     })
 }
 
-fn last_day_of_month(date: NaiveDate) -> u32 {
-    u32::from(date.num_days_in_month())
+fn has_bit(mask: Mask, value: i8) -> bool {
+    (mask >> value) & 1 == 1
 }
 
-fn has_bit(mask: Mask, value: u32) -> bool {
-    mask.checked_shr(value).is_some_and(|shifted| shifted & 1 == 1)
-}
-
-fn next_set_bit(mask: Mask, from: u32) -> Option<u32> {
-    let shifted = mask.checked_shr(from).filter(|shifted| *shifted != 0)?;
-    Some(from + shifted.trailing_zeros())
+fn next_set_bit(mask: Mask, from: i8) -> Option<i8> {
+    (from..64).find(|value| has_bit(mask, *value))
 }

@@ -1,4 +1,3 @@
-use chrono::{NaiveDateTime, TimeDelta, Utc};
 use proptest::prelude::*;
 
 use super::*;
@@ -6,6 +5,7 @@ use crate::revision::Digest;
 
 /// 1 November 2026 is a Sunday.
 const START: &str = "2026-11-01 00:00:00";
+const SECONDS_PER_DAY: i64 = DAY.as_secs();
 const BERLIN: Option<&str> = Some("Europe/Berlin");
 
 #[test]
@@ -136,10 +136,10 @@ fn an_interval_stays_constant_across_dst_changes() {
     assert_eq!(found, ["2026-03-29 01:30:00 +01:00", "2026-03-29 03:30:00 +02:00", "2026-03-29 04:30:00 +02:00"]);
     for (year, month, day) in [(2026, 10, 24), (2026, 3, 28)] {
         let cron = Cron::in_zone("*/10 * * * * * *", BERLIN).unwrap();
-        let mut at = Utc.with_ymd_and_hms(year, month, day, 23, 0, 0).unwrap();
+        let mut at = utc(year, month, day, 23);
         for _ in 0..(4 * 360) {
-            let next = cron.next_after(&at).unwrap();
-            assert_eq!((next - at).num_seconds(), 10, "before {next:?}");
+            let next = cron.next_after(at, &UTC).unwrap();
+            assert_eq!((next - at).as_secs(), 10, "before {next:?}");
             at = next;
         }
     }
@@ -159,15 +159,16 @@ fn times_around_offset_changes_match_a_minute_by_minute_simulation() {
         ("Pacific/Apia", 2011),
     ] {
         let zone = Zone::from_name(name).unwrap();
-        let local = |at: i64| at + i64::from(zone.offset(at));
-        let first = Utc.with_ymd_and_hms(year, 1, 1, 0, 0, 0).unwrap().timestamp();
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        let offset = |seconds| i64::from(zone.rules().to_offset(at(seconds)).seconds());
+        let local = |seconds: i64| seconds + offset(seconds);
+        let first = utc(year, 1, 1, 0).as_second();
         let days = (0..365).map(|day| first + day * SECONDS_PER_DAY);
-        let changes: Vec<i64> = days.filter(|day| zone.offset(*day) != zone.offset(day + SECONDS_PER_DAY)).collect();
+        let changes: Vec<i64> = days.filter(|day| offset(*day) != offset(day + SECONDS_PER_DAY)).collect();
         assert!(changes.len() >= 2, "{name}");
         for text in ["* * * * *", "15 * * * *", "30 2 * * *", "0 0 * * *", "*/20 0-3,23 * * *", "45 1,2 * * 0"] {
             let (cron, plain) = (Cron::in_zone(text, Some(name)).unwrap(), Cron::parse(text).unwrap());
-            let at = |seconds| DateTime::from_timestamp(seconds, 0).unwrap();
-            let names = |from: i64, to: i64| plain.next_after(&at(from)).unwrap().timestamp() <= to;
+            let names = |from: i64, to: i64| plain.next_after(at(from), &UTC).unwrap().as_second() <= to;
             for day in &changes {
                 let (start, end) = (day - 4 * SECONDS_PER_DAY, day + 2 * SECONDS_PER_DAY);
                 let mut latest = local(start);
@@ -178,7 +179,7 @@ fn times_around_offset_changes_match_a_minute_by_minute_simulation() {
                     names(since, now)
                 });
                 let found: Vec<_> =
-                    cron.times_after(&at(start)).map(|at| at.timestamp()).take_while(|at| *at < end).collect();
+                    cron.times_after(at(start), &UTC).map(Timestamp::as_second).take_while(|at| *at < end).collect();
                 assert_eq!(found, expected.collect::<Vec<_>>(), "{text} in {name}");
             }
         }
@@ -212,13 +213,14 @@ fn zone_names_are_spelled_as_stored_tasks_have_them() {
 
 #[test]
 fn every_zone_can_be_read() {
-    assert_eq!(Zone::names().find(|name| Zone::from_name(name).is_none()), None);
-    assert_eq!(Zone::from_name("asia/tokyo").map(|zone| (zone.name(), zone.offset(0))), Some(("Asia/Tokyo", 9 * 3600)));
+    assert_eq!(Zone::names().iter().find(|name| Zone::from_name(name).is_none()), None);
+    let tokyo = Zone::from_name("asia/tokyo").unwrap();
+    assert_eq!((tokyo.name(), tokyo.rules().to_offset(Timestamp::UNIX_EPOCH).seconds()), ("Asia/Tokyo", 9 * 3600));
 }
 
 #[test]
 fn a_schedule_that_never_runs_or_resembles_another_cron_dialect_gets_a_warning() {
-    let now = Utc.with_ymd_and_hms(2026, 11, 1, 0, 0, 0).unwrap();
+    let now = utc(2026, 11, 1, 0).to_zoned_datetime(TimeZone::UTC);
     let said = |text: &str| -> String {
         schedule_warnings(&Cron::parse(text).unwrap(), &now)
             .iter()
@@ -261,8 +263,8 @@ proptest! {
     #[test]
     fn arbitrary_cron_characters_never_panic(text in "[0-9*?,/#LWlw@a-c -]{0,30}") {
         if let Ok(cron) = Cron::parse(&text) {
-            let start = Utc.with_ymd_and_hms(2026, 1, 1, 0, 0, 0).unwrap();
-            prop_assert!(cron.next_after(&start).is_none_or(|next| next > start));
+            let start = utc(2026, 1, 1, 0);
+            prop_assert!(cron.next_after(start, &UTC).is_none_or(|next| next > start));
         }
     }
 
@@ -272,24 +274,24 @@ proptest! {
         start in 1_767_225_600_i64..1_800_000_000,
     ) {
         let cron = Cron::in_zone(&text, BERLIN).unwrap();
-        let start = DateTime::from_timestamp(start, 500).unwrap();
-        let next = cron.next_after(&start).unwrap();
+        let start = Timestamp::new(start, 500).unwrap();
+        let next = cron.next_after(start, &UTC).unwrap();
         prop_assert!(next > start);
         // Searching again from just before the result gives the same result.
-        let before = next - TimeDelta::milliseconds(1);
-        prop_assert_eq!(cron.next_after(&before.max(start)), Some(next));
+        let before = next - SignedDuration::from_millis(1);
+        prop_assert_eq!(cron.next_after(before.max(start), &UTC), Some(next));
     }
 }
 
 fn check(text: &str, from: &str, expected: &[&str]) {
     let cron = Cron::parse(text).unwrap_or_else(|e| panic!("{text}: {e}"));
-    let mut at = NaiveDateTime::parse_from_str(from, "%Y-%m-%d %H:%M:%S").unwrap().and_utc();
+    let mut at = UTC.to_timestamp(from.parse().unwrap()).unwrap();
     for one in expected {
-        at = cron.next_after(&at).unwrap_or_else(|| panic!("{text}: nothing after {at}"));
-        assert_eq!(at.format("%Y-%m-%d %H:%M:%S").to_string(), *one, "{text}");
+        at = cron.next_after(at, &UTC).unwrap_or_else(|| panic!("{text}: nothing after {at}"));
+        assert_eq!(at.strftime("%Y-%m-%d %H:%M:%S").to_string(), *one, "{text}");
     }
     if expected.is_empty() {
-        assert_eq!(cron.next_after(&at), None, "{text}");
+        assert_eq!(cron.next_after(at, &UTC), None, "{text}");
     }
 }
 
@@ -299,9 +301,13 @@ fn refuse(text: &str, expected: &str, span: Option<&Range<usize>>) {
     assert_eq!(error.span().as_ref(), span, "{text}");
 }
 
-fn in_zone(text: &str, from: (i32, u32, u32, u32), count: usize) -> Vec<String> {
+fn in_zone(text: &str, from: (i16, i8, i8, i8), count: usize) -> Vec<String> {
     let cron = Cron::in_zone(text, BERLIN).unwrap();
     let (year, month, day, hour) = from;
-    let start = Utc.with_ymd_and_hms(year, month, day, hour, 0, 0).unwrap();
-    cron.times_after(&start).take(count).map(|at| format!("{} {}", at.naive_local(), at.offset())).collect()
+    let format = |at: Timestamp| at.to_zoned_datetime(cron.zone_or(&UTC).clone()).strftime("%F %T %:z").to_string();
+    cron.times_after(utc(year, month, day, hour), &UTC).take(count).map(format).collect()
+}
+
+fn utc(year: i16, month: i8, day: i8, hour: i8) -> Timestamp {
+    UTC.to_timestamp(jiff::civil::date(year, month, day).at(hour, 0, 0, 0)).unwrap()
 }

@@ -1,10 +1,11 @@
 //! A task's upcoming scheduled times, for display.
 
-use chrono::{DateTime, SecondsFormat, TimeZone};
+use jiff::ZonedDateTime;
 use serde::{Deserialize, Serialize};
 
 use super::{Cron, schedule_warnings};
 use crate::definition::spec::{Condition, TaskSpec};
+use crate::time;
 
 /// How many times to list. Three are enough to show a schedule's interval.
 const UPCOMING_COUNT: usize = 3;
@@ -26,7 +27,7 @@ pub struct Upcoming {
 
 impl Upcoming {
     /// Returns the upcoming times, or `None` if the task has no schedule. `local_zone` is the time zone name of `now`.
-    pub fn for_task<Tz: TimeZone>(task: &TaskSpec, local_zone: &str, now: &DateTime<Tz>) -> Option<Self> {
+    pub fn for_task(task: &TaskSpec, local_zone: &str, now: &ZonedDateTime) -> Option<Self> {
         let Condition::Schedule { cron, timezone } = &task.condition else { return None };
         let schedule = Cron::in_zone(cron, timezone.as_deref()).ok()?;
         let warnings =
@@ -36,9 +37,9 @@ impl Upcoming {
             timezone: timezone.as_deref().unwrap_or(local_zone).to_owned(),
             local: timezone.is_none(),
             next: schedule
-                .times_after(now)
+                .times_after(now.timestamp(), now.time_zone())
                 .take(UPCOMING_COUNT)
-                .map(|at| at.to_rfc3339_opts(SecondsFormat::Secs, false))
+                .map(|at| format!("{:.0}", time::in_zone(at, schedule.zone_or(now.time_zone()))))
                 .collect(),
             warnings: warnings.collect(),
         })

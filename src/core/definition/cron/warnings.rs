@@ -1,6 +1,6 @@
 //! Detects schedules that are valid but probably not what the author intended.
 
-use chrono::{DateTime, TimeZone};
+use jiff::ZonedDateTime;
 
 use super::Cron;
 
@@ -14,8 +14,8 @@ pub struct ScheduleWarning {
 }
 
 /// Returns the warnings for a schedule as of `now`.
-pub fn schedule_warnings<Tz: TimeZone>(cron: &Cron, now: &DateTime<Tz>) -> Vec<ScheduleWarning> {
-    let never_runs = cron.next_after(now).is_none().then(|| ScheduleWarning {
+pub fn schedule_warnings(cron: &Cron, now: &ZonedDateTime) -> Vec<ScheduleWarning> {
+    let never_runs = cron.next_after(now.timestamp(), now.time_zone()).is_none().then(|| ScheduleWarning {
         message: "never runs",
         help: "no future date matches it; with 6 or 7 fields, the last is the year".to_owned(),
     });

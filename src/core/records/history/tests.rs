@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::MemberId;
 use quorate_proto::message::INLINE_MAX;
 
@@ -158,8 +158,8 @@ fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
     assert_eq!(stored(1000).unwrap().by_name, None);
 }
 
-fn at(micros: i64) -> DateTime<Local> {
-    DateTime::from_timestamp_micros(micros).unwrap().into()
+fn at(micros: i64) -> Timestamp {
+    Timestamp::from_microsecond(micros).unwrap()
 }
 
 fn created(count: u64) -> Arc<ResourceChanges> {

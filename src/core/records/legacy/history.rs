@@ -11,7 +11,7 @@ mod run_details;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use chrono::{DateTime, Local, TimeZone};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
@@ -134,8 +134,8 @@ impl From<LegacyEvent> for RunEvent {
     }
 }
 
-fn from_unix_micros(micros: i64) -> DateTime<Local> {
-    Local.timestamp_micros(micros).single().unwrap_or_default()
+fn from_unix_micros(micros: i64) -> Timestamp {
+    Timestamp::from_microsecond(micros).unwrap_or_default()
 }
 
 fn block_record(number: u64) -> &'static Record<Block> {

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use chrono::DateTime;
+use jiff::Timestamp;
 
 use super::*;
 use crate::resource_changes::ResourceChanges;
@@ -17,7 +17,7 @@ impl Events {
         for _ in 0..count {
             let number = self.0.front().map_or(1, |latest| latest.epoch + 1);
             let mut event =
-                RunEvent::new(RunId::from_u128(number.into()), result, "retry", number, DateTime::default());
+                RunEvent::new(RunId::from_u128(number.into()), result, "retry", number, Timestamp::UNIX_EPOCH);
             let names = change.into_iter().cloned().collect();
             event.input_changes = Some(Arc::new(InputChanges { names, ..InputChanges::default() }));
             self.0.push_front(event);

@@ -1,12 +1,12 @@
 use std::sync::Arc;
 
-use chrono::TimeDelta;
+use jiff::{SignedDuration, Timestamp};
 
 use super::*;
 use crate::task::{ChangedKind, InputChanges, RunId};
 
-fn at(minute: u64) -> DateTime<Local> {
-    DateTime::default() + TimeDelta::minutes(minute.try_into().unwrap())
+fn at(minute: u64) -> Timestamp {
+    Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute.try_into().unwrap())
 }
 
 /// Parses runs such as `fail -a +b`, oldest first. Run N has the epoch N and starts in minute N. `?` stands for unknown

@@ -2,31 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, Local, TimeDelta};
+use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
 
+use super::Moment;
 use super::TaskState;
 use crate::definition::ServiceFailures;
 use crate::definition::fingerprint::digest;
 use crate::task::obstacle::WaitKind;
-use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, Timestamp, Warning};
+use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, StoredTime, Warning};
 use crate::task::{Obstacle, ObstacleKind, Tag, TaskOutput};
 
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
 pub(in crate::task) fn update(
     task_state: &mut TaskState,
     failures: Option<&ServiceFailures>,
-    now: DateTime<Local>,
+    at: Moment,
 ) -> Option<TaskOutput> {
     // A blocked schedule has no timer, so only a scheduling pass records its next scheduled time.
     task_state.next_pass_at = match &task_state.schedule.cron {
-        Some(cron) if task_state.is_schedule_blocked() => cron.next_after(&now),
+        Some(cron) if task_state.is_schedule_blocked() => cron.next_after(at.wall, at.zone),
         _ => None,
     };
     if let Some(since) = task_state.history.saved().sync.out_of_sync_since()
         && let Some(reason) = task_state.out_of_sync_reason(|_| true)
     {
-        mark_out_of_sync(task_state, since, reason, failures, now)
+        mark_out_of_sync(task_state, since, reason, failures, at.wall)
     } else {
         mark_in_sync(task_state)
     }
@@ -43,22 +44,21 @@ fn mark_in_sync(task_state: &mut TaskState) -> Option<TaskOutput> {
 /// attention. One service can fail for weeks, so each further one gets a warning too.
 fn mark_out_of_sync(
     task_state: &mut TaskState,
-    since: Timestamp,
+    since: StoredTime,
     reason: Obstacle,
     failures: Option<&ServiceFailures>,
-    now: DateTime<Local>,
+    now: Timestamp,
 ) -> Option<TaskOutput> {
-    let warn_after =
-        TimeDelta::from_std(task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND)).ok();
+    let warn_after = task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND);
     let current_revision =
         reason.kind.has(Tag::AboutEdit).then(|| current_revision_status(task_state, since)).flatten();
     let sync = task_state.history.sync_mut();
     sync.warn_timer_start = if reason.is_intentional() {
         None
     } else {
-        Some(sync.warn_timer_start.unwrap_or(Timestamp::from_time(now)).max(since))
+        Some(sync.warn_timer_start.unwrap_or(StoredTime::from_time(now)).max(since))
     };
-    let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add_signed(warn_after?));
+    let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add(warn_after).ok());
     let failed_services = match failures {
         Some(failures) if reason.kind == ObstacleKind::FailedServices => {
             failures.reasons.keys().map(digest).collect_set()
@@ -86,7 +86,7 @@ fn mark_out_of_sync(
 }
 
 /// Returns why and since when a task would be out of sync without its rejected or pending edit.
-fn current_revision_status(task_state: &TaskState, since: Timestamp) -> Option<(ObstacleKind, DateTime<Local>)> {
+fn current_revision_status(task_state: &TaskState, since: StoredTime) -> Option<(ObstacleKind, Timestamp)> {
     let kind = task_state.out_of_sync_reason(|kind| !kind.has(Tag::AboutEdit))?.kind;
     // An obstacle that puts the task out of sync by itself shares its stored start time with the edit.
     let differs_since = task_state.history.saved().sync.differs_since;

@@ -10,6 +10,7 @@ use crate::task::incremental::restarts_drift_interval;
 use crate::task::report::RunResult;
 use crate::task::retry_policy::DEFAULT_BASE;
 use crate::task::{Trigger, shared_address};
+use crate::time;
 
 /// A drift check or repeat that is due early, because a device that was unreachable may have lost its configuration.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +91,7 @@ impl TaskState {
             _ => self.definition.spec.repeats(),
         };
         let idle_since = self.history.idle_since(|event| restarts_drift_interval(&self.definition.spec, event));
-        let elapsed = (at.wall - idle_since).to_std().unwrap_or_default();
+        let elapsed = time::elapsed(idle_since, at.wall);
         let due = at.mono.saturating_add(interval.saturating_sub(elapsed));
         is_active.then(|| self.schedule.drift_after_outage.map_or(due, |early| due.min(early.due_at.max(at.mono))))
     }

@@ -253,7 +253,7 @@ impl TaskState {
         };
         let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);
         let suspect_revision = self.definition.revertible_revision.filter(|(_, created_at)| {
-            kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.timestamp() < *created_at)
+            kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.as_second() < *created_at)
         });
         let mut sentences = vec![headline.to_owned()];
         sentences.extend(suspect_revision.map(|(number, _)| {

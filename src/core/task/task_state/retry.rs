@@ -12,6 +12,7 @@ use crate::hold::{Hold, Reason};
 use crate::task::report::RunEvent;
 use crate::task::retry_policy::FailureStreak;
 use crate::task::{Obstacle, RetryPolicy, RunId, RunKind, Trigger};
+use crate::time;
 
 impl TaskState {
     /// Computes when a failed task is retried. Returns whether the time changed.
@@ -100,7 +101,7 @@ impl TaskState {
             let backoff = RetryPolicy::of(&self.definition.spec).delay(failures)?;
             if failures.runs == 0 { Duration::ZERO } else { backoff }
         };
-        let due = at.plus(wait.saturating_sub((at.wall - failed_event.end_time).to_std().unwrap_or_default()));
+        let due = at.plus(wait.saturating_sub(time::elapsed(failed_event.end_time, at.wall)));
         Some(self.parked_until.filter(|until| until.mono > due.mono).unwrap_or(due))
     }
 

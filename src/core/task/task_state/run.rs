@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::{Epoch, MemberId};
 
 use super::Moment;
@@ -25,7 +25,7 @@ pub(in crate::task) struct Run {
     pub(in crate::task) trigger: Trigger,
     pub(in crate::task) kind: RunKind,
     pub(in crate::task) epoch: Epoch,
-    pub(in crate::task) started_at: DateTime<Local>,
+    pub(in crate::task) started_at: Timestamp,
     pub(in crate::task) attempt: CurrentAttempt,
     /// The error of each failed attempt.
     pub(in crate::task) errors: Vec<String>,
@@ -86,7 +86,7 @@ pub(in crate::task) struct CurrentAttempt {
     /// Whether the attempt started while all regular [slots](crate::task::slots) were in use.
     pub(in crate::task) has_spare_slot: bool,
     /// When the process exited. Set while the result is being replicated to a majority.
-    pub(in crate::task) exited_at: Option<DateTime<Local>>,
+    pub(in crate::task) exited_at: Option<Timestamp>,
     pub(in crate::task) executor: Option<MemberId>,
     /// The exit code of the attempt's last process.
     pub(in crate::task) exit_code: Option<i32>,
@@ -109,7 +109,7 @@ pub(in crate::task) struct RunTickets {
 
 impl Run {
     /// Creates a run whose first attempt is starting.
-    pub(in crate::task) fn new(id: RunId, trigger: Trigger, epoch: Epoch, started_at: DateTime<Local>) -> Self {
+    pub(in crate::task) fn new(id: RunId, trigger: Trigger, epoch: Epoch, started_at: Timestamp) -> Self {
         Self {
             id,
             trigger,
@@ -139,7 +139,7 @@ impl Run {
     }
 
     /// Builds the event that records the run's result.
-    pub(in crate::task) fn event(&self, result: RunResult, error: Option<String>, at: DateTime<Local>) -> RunEvent {
+    pub(in crate::task) fn event(&self, result: RunResult, error: Option<String>, at: Timestamp) -> RunEvent {
         RunEvent {
             end_time: self.attempt.exited_at.unwrap_or(at),
             error,

@@ -6,6 +6,7 @@ use super::{Moment, Run, RunPhase, TaskState};
 use crate::task::report::RunResult;
 use crate::task::sync::DEFAULT_WARN_BEHIND;
 use crate::task::{RunKind, Trigger, incremental};
+use crate::time;
 
 /// An attempt is stalled after this multiple of the longest successful run, but not before [`STALL_MIN`].
 const STALL_FACTOR: u32 = 10;
@@ -24,7 +25,7 @@ impl TaskState {
     pub(in crate::task) fn stall_limit(&self) -> Duration {
         let successes =
             self.history.saved().events.iter().filter(|it| it.result == RunResult::Success && !it.is_skipped);
-        let recorded = successes.map(|event| (event.end_time - event.start_time).to_std().unwrap_or_default());
+        let recorded = successes.map(|event| time::elapsed(event.start_time, event.end_time));
         match recorded.chain(self.last_run.full_run_time).max() {
             Some(longest) => Duration::from_secs(longest.saturating_mul(STALL_FACTOR).as_secs()).max(STALL_MIN),
             None => self.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND),

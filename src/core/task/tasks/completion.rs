@@ -17,6 +17,7 @@ use crate::task::task_state::{
     ApprovalUse, ChangeKind, Moment, PendingTrigger, ReplacedByReload, Run, RunPhase, TaskState,
 };
 use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, keep, preemption, shared_address};
+use crate::time;
 
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
 /// cause a busy loop.
@@ -84,7 +85,7 @@ impl AttemptCompletion<'_> {
         let skipped_tick = self
             .task_state
             .regular_run()
-            .and_then(|run| self.task_state.schedule.first_tick_since(run.started_at, self.at.wall));
+            .and_then(|run| self.task_state.schedule.first_tick_since(run.started_at, self.at));
         if outcome == Outcome::Success {
             self.task_state.record_run_time(self.at);
         }
@@ -118,6 +119,7 @@ impl AttemptCompletion<'_> {
             && self.task_state.run.is_none()
             && let Some(tick) = skipped_tick
         {
+            let tick = time::in_zone(tick, self.at.zone);
             let text = format!("task was due at {tick} while it was running: scheduled runs since then are skipped");
             self.outbox.log(Level::Info, self.task_state.name(), None, text);
         }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::{Epoch, MemberId};
 
 use crate::definition::Fingerprint;
@@ -23,6 +23,7 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, TaskState};
 use crate::task::task_states::TaskStates;
 use crate::task::{AcceptedLoss, Level, RunId, SavedHistory, TaskName, TaskOutput, Trigger};
+use crate::time;
 
 /// A run that a previous leader started and whose exit was never observed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub struct AdoptedRun {
     /// What triggered the run.
     pub trigger: Trigger,
     /// When the run was dispatched.
-    pub started_at: DateTime<Local>,
+    pub started_at: Timestamp,
     /// The retry number, or 0 for the first attempt.
     pub attempt: u32,
     /// The tickets of the requests that this run fulfills. Requests made after it started get another run.
@@ -195,7 +196,7 @@ impl FailoverHandler<'_> {
             task_state.pending = Some(PendingTrigger::due(Trigger::Request, at.mono));
         }
         // The start of a later attempt is unknown.
-        let elapsed = (at.wall - started_at).to_std().ok().filter(|_| attempt == 0);
+        let elapsed = Duration::try_from(at.wall - started_at).ok().filter(|_| attempt == 0);
         task_state.set_stall_timer(elapsed.unwrap_or_default(), at);
         task_state.last_run.executor = Some(executor.clone());
         let text = format!("run continues on {executor} under epoch {epoch}");
@@ -287,13 +288,14 @@ fn trigger_first_run(task_state: &mut TaskState, outbox: &mut Outbox, at: Moment
         task_state.requests.add([ticket], requested_by);
     }
     task_state.schedule.resume(&task_state.history, at.wall);
-    if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at.wall) {
+    if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at) {
         task_state.record_tick(tick);
         task_state.schedule.last_tick = Some(tick);
         task_state.add_trigger(Trigger::Schedule, None, at);
         // If the task is waiting for an unfinished run, that run may be the one for this scheduled time.
         if task_state.previous_run_wait.is_none() {
-            let text = format!("task was due at {tick} while there was no leader, running it now");
+            let text =
+                format!("task was due at {} while there was no leader, running it now", time::in_zone(tick, at.zone));
             outbox.log(Level::Info, task_state.name(), None, text);
         }
     } else if needs_run || !task_state.definition.spec.runs_only_on_schedule() {
@@ -320,7 +322,7 @@ fn drop_repeat(task_state: &mut TaskState, at: Moment) {
     if task_state.pending.take().is_none() {
         return;
     }
-    let missed_tick = task_state.schedule.missed_tick(&task_state.history, at.wall);
+    let missed_tick = task_state.schedule.missed_tick(&task_state.history, at);
     task_state.schedule.last_tick = task_state.schedule.last_tick.max(missed_tick);
     if let Some(tick) = missed_tick {
         task_state.record_tick(tick);

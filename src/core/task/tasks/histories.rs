@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 
 use crate::task::history::History;
 use crate::task::stale_runs::AssumedExitedRun;
@@ -58,7 +58,7 @@ impl HistoryHandler<'_> {
         &mut self,
         task: &str,
         run: RunId,
-        exited_at: Option<DateTime<Local>>,
+        exited_at: Option<Timestamp>,
         at: Moment,
     ) -> bool {
         let was_stale =

@@ -1,6 +1,6 @@
 //! Records details of an attempt while it is in progress.
 
-use chrono::{DateTime, Local};
+use jiff::Timestamp;
 use quorate_proto::MemberId;
 
 use crate::definition::{FailedServices, Fingerprint};
@@ -95,7 +95,7 @@ impl RunHandler<'_> {
         executor: MemberId,
         exit_code: Option<i32>,
         fingerprint: Option<Fingerprint>,
-        wall: DateTime<Local>,
+        wall: Timestamp,
     ) {
         if let Some(task_state) = self.task_states.get_by_run_mut(self.id) {
             task_state.record_process_exit(executor, exit_code, fingerprint, wall);

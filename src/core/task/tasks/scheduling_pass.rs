@@ -276,7 +276,7 @@ impl SchedulingPass<'_> {
             let tracks_sync = is_leader && !self.scheduler.only_one_offs && task_state.definition.exists();
             task_state.next_pass_at = None;
             let failures = self.sources.order.service_failures(task_state.name());
-            let notification = if tracks_sync { behind::update(task_state, failures, at.wall) } else { None };
+            let notification = if tracks_sync { behind::update(task_state, failures, at) } else { None };
             if tracks_sync && task_state.history.take_sync_dirty() {
                 self.outbox.push(TaskOutput::SyncChanged(task_state.name().clone()));
             }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use quorate_proto::MemberId;
 
 use crate::cluster::version::VersionTooOld;
@@ -180,8 +181,8 @@ impl<'a> TasksView<'a> {
     }
 
     /// The scheduled time that this run serves.
-    pub(crate) fn scheduled_time(self, run: RunId) -> Option<DateTime<Utc>> {
-        self.task_states.get_by_run(run)?.scheduled_time()
+    pub(crate) fn scheduled_time(self, run: RunId, zone: &TimeZone) -> Option<Timestamp> {
+        self.task_states.get_by_run(run)?.scheduled_time(zone)
     }
 
     fn run(self, run: RunId) -> Option<&'a Run> {
@@ -270,7 +271,7 @@ impl<'a> TasksView<'a> {
     }
 
     /// Why the windows of this definition forbid an apply at this time.
-    pub(crate) fn closed_window(self, spec: &TaskSpec, now: DateTime<Utc>) -> Option<ClosedWindow> {
+    pub(crate) fn closed_window(self, spec: &TaskSpec, now: Timestamp) -> Option<ClosedWindow> {
         self.scheduler.blocks.task_windows(&spec.run.rollout).blocked_at(now)
     }
 

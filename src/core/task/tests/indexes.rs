@@ -9,7 +9,7 @@ use super::data::{instances, on_services, service};
 use super::*;
 use crate::cluster::ClusterVersion;
 use crate::hold::{Hold, Reason};
-use crate::task::sync::Timestamp;
+use crate::task::sync::StoredTime;
 use crate::task::task_state::TaskState;
 
 fn specs() -> Vec<TaskSpec> {
@@ -182,7 +182,7 @@ fn a_blocked_task_records_a_scheduled_time_without_an_input_even_if_it_is_alread
         let next_tick = world.in_seconds(5.0);
         world.pass(6.0);
         let recorded = world.tasks.view().history("ticks").unwrap().sync.tick;
-        assert_eq!(recorded.map(Timestamp::time), Some(next_tick), "after {outcome:?}");
+        assert_eq!(recorded.map(StoredTime::time), Some(next_tick), "after {outcome:?}");
     }
 }
 

@@ -219,8 +219,8 @@ proptest! {
 fn another_seed_gives_other_run_ids() {
     let first_run = |seed| {
         let mut tasks = Tasks::new(vec![command("a")], SchedulerSettings::default(), seed);
-        let wall = DateTime::UNIX_EPOCH.with_timezone(&Local);
-        let at = Moment { mono: Duration::ZERO, wall };
+        let wall = Timestamp::UNIX_EPOCH;
+        let at = Moment { mono: Duration::ZERO, wall, zone: &crate::time::UTC };
         tasks.handle_lease(Epoch(1), Vec::new(), at);
         tasks.process_changes(at);
         std::iter::from_fn(|| tasks.poll_output()).find_map(|output| match output {

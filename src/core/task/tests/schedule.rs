@@ -58,7 +58,7 @@ fn a_change_of_the_members_does_not_run_a_scheduled_task() {
 #[test]
 fn a_forward_clock_jump_fires_one_late_tick() {
     let mut world = World::idle_leader(vec![on_schedule("a", "0 * * * *")]);
-    world.now.wall += TimeDelta::hours(5);
+    world.now.wall += SignedDuration::from_hours(5);
     world.pass(30.0);
     let start = world.started();
     world.finish(&start, Outcome::Success);
@@ -71,7 +71,7 @@ fn a_clock_set_back_by_an_hour_repeats_no_tick() {
     let mut world = World::idle_leader(vec![on_schedule("a", "0 * * * *")]);
     world.pass(3600.0);
     let start = world.started();
-    world.now.wall -= TimeDelta::minutes(30);
+    world.now.wall -= SignedDuration::from_mins(30);
     world.finish(&start, Outcome::Success);
     // The hour of that tick comes again half an hour later, and the next one an hour after that.
     world.pass(1800.0 + 60.0);
@@ -86,7 +86,7 @@ fn setting_the_clock_back_by_years_restarts_the_schedule() {
     world.pass(10.0);
     let start = world.started();
     world.finish(&start, Outcome::Success);
-    world.now.wall -= TimeDelta::days(4000);
+    world.now.wall -= SignedDuration::from_hours(4000 * 24);
     world.pass(60.0);
     assert_eq!(world.take_starts(), ["a schedule 0"]);
 }
@@ -97,9 +97,9 @@ fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
         let mut world = World::idle_leader(vec![on_schedule("a", "0 * * * *")]);
         world.pass(3600.0);
         let start = world.started();
-        world.now.wall -= TimeDelta::days(1);
+        world.now.wall -= SignedDuration::from_hours(24);
         world.finish(&start, Outcome::Success);
-        world.now.wall += TimeDelta::days(1);
+        world.now.wall += SignedDuration::from_hours(24);
         if changes_leader {
             world.lose();
             take_over(&mut world, 2, None, &[]);
@@ -132,9 +132,9 @@ fn a_module_with_an_expired_or_invalid_schedule_still_runs_at_failover() {
 }
 
 /// Fails over to a new leader that has the task history.
-fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, interrupted: &[&str]) {
+fn take_over(world: &mut World, epoch: u64, due_since: Option<Timestamp>, interrupted: &[&str]) {
     let mut kept = world.tasks.view().history("a").unwrap().clone();
-    kept.due_since = due_since.map(|at| at.timestamp());
+    kept.due_since = due_since.map(Timestamp::as_second);
     let interrupted = interrupted.iter().map(|&task| task.into()).collect();
     world.tasks.failover().restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
     world.lead(epoch);
@@ -201,7 +201,7 @@ fn a_scheduled_command_runs_on_schedule_and_not_on_failover() {
     let due = world.report("a").next_run.unwrap();
     // The task has never run, and there is no leader when it first becomes due.
     world.lose();
-    world.pass((due - world.now.wall).as_seconds_f64() + 60.0);
+    world.pass((due - world.now.wall).as_secs_f64() + 60.0);
     take_over(&mut world, 2, Some(added), &[]);
     let start = world.starts.iter().find(|start| start.task == "a").unwrap().clone();
     assert_eq!(start.trigger, Trigger::Schedule);
@@ -213,7 +213,7 @@ fn a_scheduled_command_runs_on_schedule_and_not_on_failover() {
         take_over(&mut world, epoch, Some(added), &[]);
         assert!(world.starts.drain(..).all(|start| start.task == "other"), "it has run for that time");
     }
-    assert_eq!(world.report("a").next_run, Some(due + TimeDelta::days(1)));
+    assert_eq!(world.report("a").next_run, Some(due + SignedDuration::from_hours(24)));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn a_tick_is_not_repeated_if_the_next_leader_has_a_slower_clock() {
     let start = world.started();
     world.finish(&start, Outcome::Success);
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
-    next.now.wall = world.now.wall - TimeDelta::seconds(5);
+    next.now.wall = world.now.wall - SignedDuration::from_secs(5);
     let kept = world.tasks.view().history("a").unwrap().clone();
     next.tasks.failover().restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);

@@ -37,7 +37,7 @@ fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
         run: RunId::from_u128(7),
         executor: id("a2"),
         trigger: Trigger::Request,
-        started_at: DateTime::from_timestamp(1_793_491_100, 0).unwrap().with_timezone(&Local),
+        started_at: Timestamp::from_second(1_793_491_100).unwrap(),
         attempt: 0,
         tickets: tickets.to_vec(),
         inputs_hash: None,

@@ -36,7 +36,7 @@ impl World {
         );
     }
 
-    fn since(&self) -> Option<DateTime<Local>> {
+    fn since(&self) -> Option<Timestamp> {
         self.report("a").out_of_sync.map(|behind| behind.since)
     }
 
@@ -141,7 +141,7 @@ fn a_module_input_puts_a_scheduled_task_behind_only_at_its_tick() {
     world.web(&["w2"]);
     assert_eq!(world.since(), None);
     world.pass(60.0);
-    assert_eq!(world.since(), Some(world.now.wall - TimeDelta::seconds(1)));
+    assert_eq!(world.since(), Some(world.now.wall - SignedDuration::from_secs(1)));
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn a_tick_puts_a_task_behind_while_a_guard_blocks_its_failover_run() {
     next.pass(240.0);
     assert_eq!(
         (next.since(), next.notifications.as_slice()),
-        (Some(next.now.wall - TimeDelta::seconds(1)), &["guard"][..])
+        (Some(next.now.wall - SignedDuration::from_secs(1)), &["guard"][..])
     );
 }
 

@@ -67,21 +67,21 @@ fn a_new_schedule_starts_now_and_not_at_the_last_input() {
 #[test]
 fn a_rerun_of_an_interrupted_run_keeps_its_scheduled_time() {
     let mut world = World::idle_leader(vec![on_schedule("backup", "* * * * *")]);
-    let tick = (world.now.wall + TimeDelta::minutes(1)).to_utc();
+    let tick = world.now.wall + SignedDuration::from_mins(1);
     world.pass(60.5);
     let first = world.started();
-    assert_eq!(world.tasks.view().scheduled_time(first.run), Some(tick));
+    assert_eq!(world.tasks.view().scheduled_time(first.run, &UTC), Some(tick));
     world.record_end(&first, None);
     world.lose();
     world.finish(&first, Outcome::Interrupted("the lease ended".to_owned()));
     world.pass(20.0);
     world.lead(2);
     let again = world.started();
-    assert_eq!((again.trigger, world.tasks.view().scheduled_time(again.run)), (Trigger::Failover, Some(tick)));
+    assert_eq!((again.trigger, world.tasks.view().scheduled_time(again.run, &UTC)), (Trigger::Failover, Some(tick)));
     world.finish(&again, Outcome::Success);
     world.request("backup").unwrap();
     let requested = world.started();
-    assert_eq!(world.tasks.view().scheduled_time(requested.run), None);
+    assert_eq!(world.tasks.view().scheduled_time(requested.run, &UTC), None);
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn the_buffer_period_never_exceeds_its_maximum() {
     // Triggers at 0, 3, .. 18 s; now it is 21 s.
     let start = world.started();
     assert_eq!(start.trigger, Trigger::Members);
-    assert_eq!(world.report("a").activity, Activity::Running(world.in_seconds(0.0) - TimeDelta::seconds(1)));
+    assert_eq!(world.report("a").activity, Activity::Running(world.in_seconds(0.0) - SignedDuration::from_secs(1)));
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl<'a> StateLock<'a> {
         let start = self.dir.run.start;
         let holder = self.holder_name().await;
         self.update_usage(|usage| {
-            usage.record_start(start.run, holder, clock::utc().timestamp_millis());
+            usage.record_start(start.run, holder, clock::wall().as_millisecond());
             if start.kind.applies() {
                 usage.blocked_by = None;
             }
@@ -63,7 +63,7 @@ impl<'a> StateLock<'a> {
         if is_clean_exit && error != Some(LockError::NotReleased) {
             self.update_usage(StateUsage::record_clean_exit).await;
         } else if !matches!(result, Err(AttemptError::GuardianLost(_))) {
-            self.update_usage(|usage| usage.record_unclean_exit(clock::utc().timestamp_millis())).await;
+            self.update_usage(|usage| usage.record_unclean_exit(clock::wall().as_millisecond())).await;
         }
         let mut result = result?;
         let advice = match error {
@@ -112,7 +112,7 @@ impl<'a> StateLock<'a> {
     async fn release_if_lost(&mut self, lock: &Lock) -> Result<bool, AttemptError> {
         let WorkingDir { run, record, .. } = self.dir;
         let Some((holder, created_at)) = &lock.holder else { return Ok(false) };
-        let Some(lost_run) = record.usage().lost_run_with_lock(holder, created_at.timestamp_millis()) else {
+        let Some(lost_run) = record.usage().lost_run_with_lock(holder, created_at.as_millisecond()) else {
             return Ok(false);
         };
         if std::mem::replace(&mut self.has_released, true) {

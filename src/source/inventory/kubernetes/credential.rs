@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use chrono::{DateTime, TimeDelta, Utc};
+use jiff::{SignedDuration, Timestamp};
 use quorate_base::clock;
 use quorate_base::tls::Pem;
+use quorate_core::time;
 use serde::Deserialize;
 
 use super::access::{ClientConfig, bearer};
@@ -13,7 +14,7 @@ use crate::inventory::lister::{Failure, PollEnvironment};
 use crate::inventory::program::with_crlf_advice;
 
 /// A credential is replaced this long before it expires, so that it lasts for a poll.
-const EXPIRY_MARGIN: TimeDelta = TimeDelta::seconds(30);
+const EXPIRY_MARGIN: SignedDuration = SignedDuration::from_secs(30);
 
 /// An invocation of a credential plugin.
 #[derive(Clone, PartialEq, Eq)]
@@ -50,7 +51,7 @@ impl CredentialCache {
     ) -> Result<Credential, Failure> {
         if let Some((cached_plugin, credential)) = &*self.cached()
             && *cached_plugin == plugin
-            && credential.is_valid(clock::utc())
+            && credential.is_valid(clock::wall())
         {
             return Ok(credential.clone());
         }
@@ -90,9 +91,8 @@ impl Credential {
         }
     }
 
-    fn is_valid(&self, now: DateTime<Utc>) -> bool {
-        let is_unexpired =
-            |text: &str| DateTime::parse_from_rfc3339(text).is_ok_and(|expires_at| now + EXPIRY_MARGIN < expires_at);
+    fn is_valid(&self, now: Timestamp) -> bool {
+        let is_unexpired = |text: &str| time::parse(text).is_some_and(|expires_at| now + EXPIRY_MARGIN < expires_at);
         self.expiration_timestamp.as_deref().is_none_or(is_unexpired)
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn skip_response(
     if !options.auto_approve {
         return Ok(Some(RequestProgress::Unchanged(ChangeResponse::Deployment(deployment))));
     }
-    state.registry.record_deployed(submission, state.time.wall.timestamp());
+    state.registry.record_deployed(submission, state.time.wall.as_second());
     definitions::store(task, state);
     Ok(Some(RequestProgress::Changed(ChangeResponse::Deployment(deployment))))
 }

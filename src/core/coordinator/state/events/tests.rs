@@ -10,11 +10,11 @@ use crate::task::SchedulerSettings;
 const GOOD: RunResult = RunResult::Success;
 const BAD: RunResult = RunResult::Failure;
 fn moment() -> crate::task::Moment {
-    crate::task::Moment { mono: Duration::ZERO, wall: wall() }
+    crate::task::Moment { mono: Duration::ZERO, wall: wall(), zone: &crate::time::UTC }
 }
 
-fn wall() -> DateTime<Local> {
-    DateTime::UNIX_EPOCH.into()
+fn wall() -> Timestamp {
+    Timestamp::UNIX_EPOCH
 }
 
 fn leading(found: &Snapshot) -> Events {

@@ -64,7 +64,7 @@ fn repeats_continue_after_a_failure_but_not_after_a_cancellation() {
         world.end("lb", outcome.clone());
         let (event, next_retry) = (&world.events("lb")[0], world.report("lb").next_retry);
         assert_eq!((event.result, event.trigger.as_str()), (outcome.result().0, "drift"));
-        assert_eq!(next_retry.map(|at| (at - world.now.wall).num_seconds()), event.is_failure().then_some(60));
+        assert_eq!(next_retry.map(|at| (at - world.now.wall).as_secs()), event.is_failure().then_some(60));
     }
     assert_eq!(world.notifications, ["failed", "in-sync"]);
     world.pass(EVERY);

@@ -81,7 +81,7 @@ fn id(name: &str) -> MemberId {
 }
 
 fn run(result: RunResult, agent: &str) -> RunEvent {
-    let event = RunEvent::new(RunId::from_u128(1), result, "request", 1, DateTime::UNIX_EPOCH.into());
+    let event = RunEvent::new(RunId::from_u128(1), result, "request", 1, Timestamp::UNIX_EPOCH);
     RunEvent { agent: Some(id(agent)), revision_number: Some(1), ..event }
 }
 
