@@ -69,14 +69,6 @@ class Site(ExitStack):
         blocks = [hcl(membership(seed, self.seeds)) for seed in self.seeds]
         return [self.agent(f"a{number}", block + text, **more) for number, block in enumerate(blocks, 1)]
 
-    def first_runs(self, count: int) -> Agent:
-        """A single agent that has run each of `count` tasks once."""
-        agent = self.agent(
-            f"a{count}", "".join(f'task {{\nname = "t{n}"\ncommand = ["true"]\n}}\n' for n in range(count))
-        )
-        agent.await_runs(count)
-        return agent
-
     def member(self, number: int, text: str = "", cluster: Block | None = None) -> Agent:
         """`text` is added to the top level of the configuration, and `cluster` to the `cluster` block."""
         bind = self.seeds[number] if number < 3 else free_address()
@@ -97,10 +89,18 @@ def register_services(consul: Server, count: int) -> None:
     """Registers one instance each of svc-0, svc-1 and so on."""
     consul.expect("PUT", "/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1"})
     services = [{"ID": f"svc-{n}", "Service": f"svc-{n}", "Port": 80} for n in range(count)]
-    operations = [{"Service": {"Verb": "set", "Node": "n", "Service": service}} for service in services]
+    transact(consul, [{"Service": {"Verb": "set", "Node": "n", "Service": service}} for service in services])
+
+
+def transact(consul: Server, operations: list[Block]) -> None:
     # Consul limits the size of a transaction.
-    for first in range(0, count, 50):
-        consul.expect("PUT", "/v1/txn", operations[first : first + 50])
+    for first in range(0, len(operations), 60):
+        consul.expect("PUT", "/v1/txn", operations[first : first + 60])
+
+
+def task_block(name: str, services: Block, settings: Block) -> str:
+    """A task whose `services` condition has these selectors."""
+    return f'task {{\n{hcl({"name": name} | settings)}condition "services" {{\n{hcl(services)}}}\n}}\n'
 
 
 def consul_settings(consul: Server, **more: object) -> str:

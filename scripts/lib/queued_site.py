@@ -6,8 +6,8 @@ Every service has an instance on each of ten hosts. Each command logs its task a
 import statistics
 import time
 
-from .bench import Site
-from .harness import Agent, hcl, until
+from .bench import Site, task_block, transact
+from .harness import Agent, Block, hcl, until
 
 HOSTS = [f"host{number}" for number in range(10)]
 COMMAND = """#!/bin/sh
@@ -29,42 +29,34 @@ class QueuedSite:
         command = self.home / "command"
         command.write_text(COMMAND.format(home=self.home))
         command.chmod(0o755)
-
-        def task(name: str, selector: dict[str, object], **more: object) -> str:
-            settings = hcl({"name": name, "command": [str(command)]} | more)
-            return f'task {{\n{settings}condition "services" {{\n{hcl(selector)}}}\n}}\n'
-
+        settings: Block = {"command": [str(command)]}
         text = hcl({"consul": {"address": self.consul.address}, "buffer_period": {"min": "250ms"}})
-        text += task("firewall", {"regexp": "^svc-"} if has_regexp else {"names": self.services})
-        order = {"after": ["firewall"], "order_only": True} if is_chained else {}
+        text += task_block("firewall", {"regexp": "^svc-"} if has_regexp else {"names": self.services}, settings)
+        if is_chained:
+            settings |= {"after": ["firewall"], "order_only": True}
         self.task_count = 1 + 2 * len(self.services)
         for balancer in ("lb1", "lb2"):
             text += f'target "{balancer}" {{ max_parallel = 4 }}\n'
             for name in self.services:
-                text += task(f"{balancer}-{name}", {"names": [name]}, targets=[balancer], **order)
+                text += task_block(f"{balancer}-{name}", {"names": [name]}, settings | {"targets": [balancer]})
         self.agents = site.unencrypted_cluster(text)
 
     @property
     def leader(self) -> Agent:
         return self.agents[0]
 
-    def transact(self, operations: list[dict[str, object]]) -> None:
-        # Consul limits the size of a transaction.
-        for first in range(0, len(operations), 60):
-            self.consul.expect("PUT", "/v1/txn", operations[first : first + 60])
-
     def register(self) -> None:
         for number, host in enumerate(HOSTS):
             self.consul.expect("PUT", "/v1/catalog/register", {"Node": host, "Address": f"10.0.0.{number + 1}"})
             services = [{"ID": name, "Service": name, "Port": 8000 + port} for port, name in enumerate(self.services)]
-            self.transact([{"Service": {"Verb": "set", "Node": host, "Service": service}} for service in services])
+            transact(self.consul, [{"Service": {"Verb": "set", "Node": host, "Service": it}} for it in services])
         self.set_outputs(self.services, "up")
 
     def set_outputs(self, services: list[str], output: str) -> None:
         """Sets the output of one health check of each service."""
         check = {"Node": HOSTS[0], "Name": "uptime", "Status": "passing", "Output": output}
         checks = [check | {"CheckID": name, "ServiceID": name} for name in services]
-        self.transact([{"Check": {"Verb": "set", "Check": check}} for check in checks])
+        transact(self.consul, [{"Check": {"Verb": "set", "Check": check}} for check in checks])
 
     def calls(self) -> list[str]:
         return (self.home / "calls").read_text().splitlines()
@@ -81,20 +73,20 @@ class QueuedSite:
     def kill_leader(self) -> None:
         self.agents.pop(0).kill()
 
-    def cpu_times(self) -> list[float]:
-        """Returns the leader's CPU seconds for the first runs, a failover, and a host that leaves."""
+    def cpu_times(self) -> dict[str, float]:
+        """Returns the leader's CPU seconds for each event."""
         self.await_all(0)
-        times = [self.leader.cpu()]
+        times = {"first runs": self.leader.cpu()}
         self.leader.cli("task wait")
         since, cpu = len(self.calls()), self.agents[1].cpu()
         self.kill_leader()
         self.await_all(since)
-        times.append(self.leader.cpu() - cpu)
+        times["a failover"] = self.leader.cpu() - cpu
         self.leader.cli("task wait")
         since, cpu = len(self.calls()), self.leader.cpu()
         self.consul.expect("PUT", "/v1/catalog/deregister", {"Node": HOSTS[-1]})
         self.await_all(since, without=HOSTS[-1])
-        return [*times, self.leader.cpu() - cpu]
+        return times | {"a host leaves": self.leader.cpu() - cpu}
 
     def removal_delay(self, service: str, host: str) -> float:
         """Returns the seconds from a deregistration until both balancers have applied it."""
@@ -108,9 +100,7 @@ class QueuedSite:
         until("the removal is applied", is_applied, 0.02, 900)
         return time.monotonic() - begun
 
-    def queue_times(self) -> tuple[int, list[float]]:
-        """Returns how many commands 1,000 new check outputs start, and the median delay of a removal with commands of
-        one second: on a quiet site, amid check output, and just after a failover."""
+    def queue_times(self) -> dict[str, float]:
         self.await_all(0)
         self.leader.cli("task wait")
         since = len(self.calls())
@@ -132,4 +122,9 @@ class QueuedSite:
         self.kill_leader()
         until("the next agent leads", self.leader.is_leader, 0.01)
         after_failover = [self.removal_delay(service, HOSTS[3]) for service in services]
-        return started, [statistics.median(quiet), statistics.median(noisy), max(after_failover)]
+        return {
+            "commands for 1,000 check outputs": started,
+            "a removal on a quiet site, median, s": statistics.median(quiet),
+            "amid check output, median, s": statistics.median(noisy),
+            "after a failover, worst, s": max(after_failover),
+        }
