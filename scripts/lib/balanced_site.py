@@ -4,7 +4,6 @@ A machine is a network namespace and a cgroup. A site runs under `supervisor`, w
 """
 
 import contextlib
-import json
 import os
 import signal
 import socket
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from .cgroup import Cgroup
-from .harness import Agent, Api, Block, Response, attempt, membership, until
+from .harness import Agent, Api, Block, Response, membership, until
 from .isolated import run, start
 
 MACHINES = ("a1", "a2", "a3")
@@ -222,14 +221,6 @@ class Site:
             connection.sendall(b"show servers state web\n")
             rows = [line.split() for line in connection.makefile()]
         return {row[3] for row in rows if row[1:2] == ["web"] and row[6] == "0"} == self.instances
-
-
-def device_target(work: Path) -> Block:
-    """The settings of a `target` that checks HAProxy. Empty if the binary rejects `check`."""
-    target, file = {"check": f"{HUB}:{HAPROXY_PORT}"}, work / "target.json"
-    task = {"name": TASK, "command": ["true"], "targets": ["haproxy"]}
-    file.write_text(json.dumps({"target": {"haproxy": target}, "task": [task]}))
-    return target if attempt("env", "-C", work, "quorate", "config", "check", "-config-file", file)[0] else {}
 
 
 def consul(action: str, body: object) -> Response:

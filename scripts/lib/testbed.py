@@ -1,4 +1,4 @@
-"""The devices, instances, agents and clients of examples/site, for its `run` and for scripts/bench/site."""
+"""The devices, instances, agents and clients of examples/site, for its `run` and for scripts/bench/outages."""
 
 import json
 import os

@@ -1,19 +1,17 @@
 """Follows docs/haproxy-catalog.md under traffic, and counts the logins and reloads of each change with 100 services."""
 
 import itertools
-import os
 import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
 
 from ..harness import until
-from ..isolated import REPO, attempt, check, wait_until
+from ..isolated import attempt, check, wait_until
 from ..isolated import run as run_command
 from ..readme import execute
-from .catalog_site import PAGE, PORTS, CatalogSite, address_of, isolate_catalog, task_wait
+from .catalog_site import PORTS, CatalogSite, address_of, isolate_catalog, task_wait
 from .master import ALL_BACKENDS, LIMIT
 from .traffic import TOTALS
 
@@ -242,17 +240,3 @@ def run(page: Path, script: Path) -> None:
     Changes(site).run(rounds=1)
     check(not site.commands, "every shell block of the page has a test", list(site.commands))
     report_requests()
-
-
-def measure() -> None:
-    """For scripts/bench/site. A failed request, or another number of logins or reloads, ends the measurement."""
-    site = CatalogSite(isolate_catalog(), PAGE, REPO / "deploy/haproxy/quorate-haproxy")
-    follow_page(site)
-    grow(site)
-    TOTALS.clear()
-    changes = Changes(site)
-    changes.run(rounds=5)
-    report_requests()
-    print(f"load average: {os.getloadavg()[0]:.1f}", "| change | median | worst |", "|---|---|---|", sep="\n")
-    for what, seconds in changes.seconds.items():
-        print(f"| {what} | {median(seconds):.1f} s | {max(seconds):.1f} s |")

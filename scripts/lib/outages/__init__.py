@@ -1,1 +1,1 @@
-"""The trials of scripts/bench/outages."""
+"""The parts of scripts/bench/outages. Each has a `table` of trials, which run its `measure` through `launch`."""

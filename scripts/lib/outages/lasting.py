@@ -2,16 +2,17 @@
 
 import argparse
 import contextlib
-import statistics
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from ..balanced_site import TASK, Machine, Site, device_target
+from ..balanced_site import HAPROXY_PORT, HUB, TASK, Machine, Site
 from ..harness import UNAVAILABLE, Block
+from ..isolated import isolate
+from ..trials import Sample, Table
 from .faults import DISK, FAULTS, Fault
+from .launch import supervised
 
 # The seconds that a cluster gets to report a fault before its failure tolerance is read.
 REPORT_DELAY = 45
@@ -20,25 +21,20 @@ CHANGES = 3
 CHANGE_PERIOD = 20
 
 
-class Cell(NamedTuple):
-    fault: str
-    role: str
-
-
-class Result(NamedTuple):
-    # The longest time for which the device was wrong after a change. None: it was still wrong after --limit.
-    wrong: float | None
-    # None: no agent lists the runs.
-    interrupted: int | None
-    # The reported failure tolerance, and whether a change was applied after another failure. None without a cluster.
-    tolerance: int | None
-    survived: bool | None
-    notes: list[str]
-
-
-def cells(options: argparse.Namespace) -> list[Cell]:
-    selected = [name for name in FAULTS if name in options.faults]
-    return [Cell(name, role) for name in selected for role in FAULTS[name].roles if role in options.roles]
+def table(options: argparse.Namespace) -> Table:
+    caption = (
+        "The longest time for which HAProxy was out of date after a change, including the apply of 2 s.\n"
+        "The reported failure tolerance is verified by powering off a good machine."
+    )
+    needs = ["fsfreeze", "mkfs.ext4", "nft", "strace"]
+    trials = {
+        f"{role}: {fault.description}": supervised(
+            options, __name__, name, role, needs=needs, disks=[DISK] * fault.disk
+        )
+        for name, fault in FAULTS.items()
+        for role in fault.roles
+    }
+    return Table(caption, trials, options.jobs or 6)
 
 
 def responses(machines: Iterable[Machine], path: str) -> Iterator[Any]:
@@ -62,14 +58,12 @@ class Trial:
         self.site = site = Site(work, 1 if role == "single" else 3)
         self.victim = site.machines["a2" if role == "follower" else "a1"]
         self.others = [machine for machine in site.machines.values() if machine is not self.victim]
-        self.notes: list[str] = []
-        task = site.task(options.task, options.grace)
+        task = site.task(options.task or "module", options.grace)
         more: Block = {}
         if fault.disk:
             self.victim.settings["data_dir"] = str(work / DISK / "data")
         if fault.checks_device:
-            task["targets"], more["target"] = ["haproxy"], {"haproxy": device_target(work)}
-            self.notes += [] if more["target"]["haproxy"] else ["no `check`"]
+            task["targets"], more["target"] = ["haproxy"], {"haproxy": {"check": f"{HUB}:{HAPROXY_PORT}"}}
         site.start_agents(task, options.profile, "leader", more)
         site.settle()
 
@@ -109,61 +103,27 @@ class Trial:
         return self.apply_change("web-3") is not None
 
 
-def measure(cell: Cell, options: argparse.Namespace, work: Path) -> Result:
-    fault = FAULTS[cell.fault]
-    trial = Trial(fault, cell.role, options, work)
+def measure(options: argparse.Namespace, name: str, role: str) -> Sample:
+    fault = FAULTS[name]
+    trial = Trial(fault, role, options, isolate([]))
     interrupted_before = interrupted_runs(trial.site) or set()
     fault.start(trial.site, trial.victim)
-    report_due, tolerance, survived = time.monotonic() + REPORT_DELAY, None, None
+    report_due = time.monotonic() + REPORT_DELAY
     # A write would reveal a follower's broken disk, so the cluster first has to notice it while idle.
-    stays_idle = cell.role == "follower" and fault.disk
+    stays_idle = role == "follower" and fault.disk
     idle_tolerance = trial.reported_tolerance(report_due) if stays_idle else 0
     wrong = trial.longest_wrong_time()
     runs = interrupted_runs(trial.site)
-    if trial.victim.has_power and not trial.victim.is_running():
-        trial.notes.append("the agent exited")
+    sample: dict[str, float | str] = {
+        "out of date, s": "**never in sync**" if wrong is None else wrong,
+        "interrupted applies": "unknown" if runs is None else len(runs - interrupted_before),
+        "the agent exited": "yes" if trial.victim.has_power and not trial.victim.is_running() else "no",
+    }
     if trial.others:
         tolerance = max(idle_tolerance, trial.reported_tolerance(report_due))
-        survived = trial.survives_another_failure()
-    return Result(wrong, None if runs is None else len(runs - interrupted_before), tolerance, survived, trial.notes)
-
-
-def verdict(result: Result) -> str:
-    if result.tolerance is None:
-        return "-"
-    if result.tolerance > 0:
-        return f"{result.tolerance}, {'true' if result.survived else '**false**'}"
-    return "0, too low" if result.survived else "0, true"
-
-
-def columns(trials: list[Result | None]) -> list[str]:
-    """The time for which the device was wrong, the interrupted runs and the failure tolerance."""
-    results = [result for result in trials if result]
-
-    def tally(texts: Iterable[str]) -> list[str]:
-        return [f"{text} ({count}x)" if trials[1:] else text for text, count in Counter(texts).items()]
-
-    times = [result.wrong for result in results if result.wrong is not None]
-    wrong = [f"{statistics.median(times):.1f} s" + (f" (max {max(times):.1f})" if times[1:] else "")] if times else []
-    wrong += tally(["**never right**"] * (len(results) - len(times)) + ["not measured"] * trials.count(None))
-    wrong += tally(note for result in results for note in result.notes)
-    counts = [result.interrupted for result in results if result.interrupted is not None]
-    texts = [", ".join(wrong), str(sum(counts)) if counts else "", "; ".join(tally(map(verdict, results)))]
-    return [text or "-" for text in texts]
-
-
-def summary(trials: list[Result | None]) -> str:
-    return "{}; interrupted: {}; tolerance: {}".format(*columns(trials))
-
-
-def print_table(results: dict[Cell, list[Result | None]], options: argparse.Namespace) -> None:
-    print("The longest time for which HAProxy was wrong after a change, including the apply (median of the trials).")
-    print(f'"Never right": not within {options.limit:g} s.')
-    print("The reported failure tolerance is verified by powering off a good machine.\n")
-    print("| fault | machine | HAProxy wrong | interrupted | tolerance | single agent: wrong | interrupted |")
-    print("|---" * 7 + "|")
-    for name in dict.fromkeys(cell.fault for cell in results):
-        single = columns(results.get(Cell(name, "single"), []))[:2]
-        for role in [cell.role for cell in results if cell.fault == name and cell.role != "single"] or ["-"]:
-            row = [FAULTS[name].description, role, *columns(results.get(Cell(name, role), [])), *single]
-            print("|", " | ".join(row), "|")
+        if trial.survives_another_failure():
+            verdict = "true" if tolerance else "too low"
+        else:
+            verdict = "**false**" if tolerance else "true"
+        sample["failure tolerance"] = f"{tolerance}: {verdict}"
+    return sample

@@ -2,32 +2,12 @@
 
 import argparse
 import itertools
-import statistics
 import time
-from pathlib import Path
-from typing import NamedTuple
 
 from ..balanced_site import Machine, Site, poll
-
-FAULTS = ("outage", "pause")
-ROLES = ("leader", "executor")
-
-
-class Cell(NamedTuple):
-    fault: str
-    role: str
-    activity: str
-    seconds: float
-
-
-class Result(NamedTuple):
-    # The seconds from healing until the device stayed in sync. None: it was not in sync within --limit.
-    delay: float | None
-    interrupted: int
-    # Whether the device fell out of sync again.
-    reverted: bool
-    # What kept the task from being in sync at the end.
-    obstacles: list[str]
+from ..isolated import isolate
+from ..trials import Sample, Table
+from .launch import supervised
 
 
 class DeviceWatch:
@@ -47,9 +27,14 @@ class DeviceWatch:
             time.sleep(min(0.05, end - now))
 
 
-def cells(options: argparse.Namespace) -> list[Cell]:
-    combinations = dict.fromkeys(itertools.product(options.faults, options.roles, options.activities, options.seconds))
-    return [cell for cell in map(Cell._make, combinations) if cell.fault in FAULTS and cell.role in ROLES]
+def table(options: argparse.Namespace) -> Table:
+    caption = (
+        "The time from healing until HAProxy stays in sync. The fault hits the machine that runs the task, just as an\n"
+        "instance is deregistered. An apply takes 2 s, plus Terraform's own time. 0: HAProxy was in sync before healing."
+    )
+    cases = itertools.product(("outage", "pause"), ("leader", "executor"), ("idle", "mid-apply"), options.seconds)
+    trials = {"{}, {}, {}, {:g} s".format(*case): supervised(options, __name__, *case, needs=[]) for case in cases}
+    return Table(caption, trials, options.jobs or 6)
 
 
 def obstacles(machine: Machine) -> list[str]:
@@ -67,13 +52,13 @@ def interrupted_runs(machine: Machine) -> int:
     return sum(run["outcome"] == "interrupted" for run in runs)
 
 
-def prepare(cell: Cell, options: argparse.Namespace, work: Path) -> Site:
+def prepare(options: argparse.Namespace, role: str) -> Site:
     """Starts a site, and waits until a1 is the leader and the first apply is done."""
-    site = Site(work)
-    task = site.task(options.task, options.grace)
-    if cell.role == "executor":
+    site = Site(isolate([]))
+    task = site.task(options.task or "module", options.grace)
+    if role == "executor":
         task["run_on"] = {"ids": ["a2", "a3"]}
-    site.start_agents(task, options.profile, "members" if cell.role == "executor" else "leader")
+    site.start_agents(task, options.profile, "members" if role == "executor" else "leader")
     first = site.machines["a1"]
     poll(
         "a1 is the leader, and the task is in sync",
@@ -82,20 +67,20 @@ def prepare(cell: Cell, options: argparse.Namespace, work: Path) -> Site:
     return site
 
 
-def measure(cell: Cell, options: argparse.Namespace, work: Path) -> Result:
-    site = prepare(cell, options, work)
-    observer = site.machines["a1" if cell.role == "executor" else "a3"]
+def measure(options: argparse.Namespace, fault: str, role: str, activity: str, seconds: float) -> Sample:
+    site = prepare(options, role)
+    observer = site.machines["a1" if role == "executor" else "a3"]
     interrupted_before, applies_before = interrupted_runs(observer), site.applies()
-    if cell.activity == "mid-apply":
+    if activity == "mid-apply":
         site.register("web-3")
         poll("an apply starts", lambda: site.applies() != applies_before, pause=0.02)
     leader = poll("a leader is known", lambda: observer.agent.get("/v1/cluster")["leader"])
-    victim = site.machines[site.applies()[-1] if cell.role == "executor" else leader]
+    victim = site.machines[site.applies()[-1] if role == "executor" else leader]
     began = time.monotonic()
-    (victim.pause if cell.fault == "pause" else victim.disconnect)()
+    (victim.pause if fault == "pause" else victim.disconnect)()
     site.deregister("web-1")
     device = DeviceWatch(site)
-    device.until(began + cell.seconds)
+    device.until(began + seconds)
     victim.heal()
     healed = time.monotonic()
     while (now := time.monotonic()) < healed + options.limit:
@@ -105,32 +90,9 @@ def measure(cell: Cell, options: argparse.Namespace, work: Path) -> Result:
         device.until(now + 0.5)
     else:
         remaining = obstacles(observer)
-    delay = max(0, device.right_since - healed) if device.right_since else None
-    return Result(delay, interrupted_runs(observer) - interrupted_before, device.reverted, remaining)
-
-
-def summary(trials: list[Result | None]) -> str:
-    results = [result for result in trials if result]
-    delays = [result.delay for result in results if result.delay is not None]
-    parts = []
-    if delays:
-        parts.append(f"{statistics.median(delays):.1f} s" + (f" (max {max(delays):.1f})" if delays[1:] else ""))
-    counts = {
-        "never right": len(results) - len(delays),
-        "interrupted": sum(result.interrupted for result in results),
-        "reverted": sum(result.reverted for result in results),
-        "not measured": len(trials) - len(results),
+    return {
+        "out of date, s": max(0, device.right_since - healed) if device.right_since else "**never in sync**",
+        "interrupted applies": interrupted_runs(observer) - interrupted_before,
+        "out of sync again": "**yes**" if device.reverted else "no",
+        "remaining obstacle": remaining[0] if remaining else "none",
     }
-    parts += [f"{count} {what}" for what, count in counts.items() if count]
-    parts += sorted({f"ends `{result.obstacles[0]}`" for result in results if result.obstacles})
-    return ", ".join(parts)
-
-
-def print_table(results: dict[Cell, list[Result | None]], options: argparse.Namespace) -> None:
-    print("Median time from healing until HAProxy stays in sync, and the total number of interrupted applies.")
-    print('0.0 s: it was in sync before healing. "Reverted": it fell out of sync again.\n')
-    print("| fault | machine | task |", " | ".join(f"{seconds:g} s" for seconds in options.seconds), "|")
-    print("|---" * (3 + len(options.seconds)) + "|")
-    for fault, role, activity in dict.fromkeys(cell[:3] for cell in results):
-        cells = [summary(results[Cell(fault, role, activity, seconds)]) for seconds in options.seconds]
-        print("|", " | ".join([fault, role, activity, *cells]), "|")

@@ -1,21 +1,20 @@
-#!/usr/bin/env python3
 """Measures the time from a leader failure until a change made at that moment is fully applied.
 
-Three agents, Consul, Terraform and the provider `null` from a mirror of zip files on the same disk. Each round has a new
-cluster, and first measures the same change without a failure. Binaries alternate, so machine load affects them equally.
+Three agents, Consul, Terraform and the provider `null` from a mirror of zip files on the same disk. Each trial first
+measures the same change without a failure.
 """
 
 import argparse
 import os
-import statistics
-import tempfile
 import time
 import zipfile
 from functools import partial
 from pathlib import Path
 
-from lib.bench import Site, consul_settings
-from lib.harness import REPO, fail, run, until
+from ..bench import Site, consul_settings, task_block
+from ..harness import REPO, fail, run, until
+from ..trials import Sample, Table
+from .launch import in_process
 
 MODULE = """variable "services" { type = any }
 terraform {
@@ -44,9 +43,17 @@ def write_mirror(work: Path) -> Path:
     return work / "rc"
 
 
-def measure(site: Site, tasks: int, rc: Path, is_copy: bool) -> tuple[float, float, float]:
-    """The seconds without a failure, with one, and of the election."""
+def table(options: argparse.Namespace) -> Table:
+    trials = {f"{tasks:,} tasks": in_process(__name__, tasks) for tasks in options.sizes or [1, 50]}
+    return Table("The time until Terraform has applied a change in all tasks.", trials)
 
+
+def measure(options: argparse.Namespace, tasks: int) -> Sample:
+    with Site(os.environ["QUORATE"]) as site:
+        return apply_changes(site, tasks, write_mirror(site.home), is_copy=options.copy)
+
+
+def apply_changes(site: Site, tasks: int, rc: Path, is_copy: bool) -> Sample:
     def register(instance: str) -> object:
         body = {"Node": "n1", "Address": "127.0.0.1", "Service": {"Service": "web", "ID": instance}}
         return consul.expect("PUT", "/v1/catalog/register", body)
@@ -69,8 +76,7 @@ def measure(site: Site, tasks: int, rc: Path, is_copy: bool) -> tuple[float, flo
         (site.home / name / "module").mkdir(parents=True)
         if name == "a1" or not is_copy:
             (site.home / name / "module/main.tf").write_text(MODULE.replace("APPLIED", str(site.home / "applied")))
-    task = 'module = "./module" condition "services" { names = ["web"] }'
-    blocks = "".join(f'task {{ name = "t{number}" {task} }}\n' for number in range(tasks))
+    blocks = "".join(task_block(f"t{number}", {"names": ["web"]}, {"module": "./module"}) for number in range(tasks))
     env = {"PATH": os.environ["PATH"], "TF_CLI_CONFIG_FILE": str(rc), "CHECKPOINT_DISABLE": "1"}
     a1, a2, a3 = site.unencrypted_cluster(consul_settings(consul) + blocks, env=env)
     # A graceful stop leaves no Terraform process behind to disturb the next round.
@@ -91,32 +97,10 @@ def measure(site: Site, tasks: int, rc: Path, is_copy: bool) -> tuple[float, flo
     wait("a2 is the leader", lambda: a2.get("/v1/cluster").get("leader") == "a2")
     election = time.monotonic() - begun
     wait_applied("third")
-    return steady, time.monotonic() - begun, election
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=os.environ.get("QUORATE", REPO / "target/release/quorate"))
-    parser.add_argument("--beside", type=Path, help="another binary to measure, such as that of a release")
-    parser.add_argument("--tasks", type=int, nargs="+", default=[1, 50])
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--copy", action="store_true", help="only the first leader has the module files")
-    options = parser.parse_args()
-    programs = [program for program in (options.binary, options.beside) if program]
-    print(
-        "| binary | tasks | without a failure | with one | election | ratio without the election |\n" + "|---" * 6 + "|"
-    )
-    with tempfile.TemporaryDirectory(prefix="quorate-mirror-") as work:
-        rc = write_mirror(Path(work))
-        for tasks in options.tasks:
-            times: dict[Path, list[tuple[float, float, float]]] = {program: [] for program in programs}
-            for program in programs * options.rounds:
-                with Site(program) as site:
-                    times[program].append(measure(site, tasks, rc, options.copy))
-            for program, rounds in times.items():
-                steady, failed_over, election = map(statistics.median, zip(*rounds, strict=True))
-                seconds = f"{steady:.2f} s | {failed_over:.2f} s | {election:.2f} s"
-                print(f"| {program} | {tasks} | {seconds} | {(failed_over - election) / steady:.2f} |", flush=True)
-
-
-main()
+    failed_over = time.monotonic() - begun
+    return {
+        "without a failure, s": steady,
+        "with one, s": failed_over,
+        "election, s": election,
+        "ratio without the election": (failed_over - election) / steady,
+    }
