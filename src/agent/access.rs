@@ -11,9 +11,10 @@ mod token_store;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::{Lease, View};
@@ -121,7 +122,7 @@ impl Authorizer {
         if let Identity::Token(token) = &admitted.0 {
             let hour = now - now.rem_euclid(HOUR);
             if token_table.get(&token.accessor).is_some_and(|record| record.used < Some(hour)) {
-                self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner).insert(token.accessor.clone(), hour);
+                self.pending_usage.lock().insert(token.accessor.clone(), hour);
             }
         }
         Ok(admitted)
@@ -129,26 +130,22 @@ impl Authorizer {
 
     /// Checks whether the address is locked out from trying this token. `token` is a number that identifies the token.
     pub fn check_lockout(&self, address: IpAddr, token: u64) -> Result<(), Locked> {
-        self.lockout.lock().unwrap_or_else(PoisonError::into_inner).check(address, token, clock::now().mono)
+        self.lockout.lock().check(address, token, clock::now().mono)
     }
 
     /// Whether this token recently failed authentication from this address.
     pub fn recently_failed(&self, address: IpAddr, token: u64) -> bool {
-        self.lockout.lock().unwrap_or_else(PoisonError::into_inner).recently_failed(address, token, clock::now().mono)
+        self.lockout.lock().recently_failed(address, token, clock::now().mono)
     }
 
     /// Records a successful authentication from this address.
     pub fn record_success(&self, address: IpAddr, token: u64) {
-        self.lockout.lock().unwrap_or_else(PoisonError::into_inner).record_success(address, token, clock::now().mono);
+        self.lockout.lock().record_success(address, token, clock::now().mono);
     }
 
     /// Records a failed authentication from this address. `token` is a number that identifies the token.
     pub fn record_failure(&self, address: IpAddr, token: u64) {
-        let locked = self.lockout.lock().unwrap_or_else(PoisonError::into_inner).record_failure(
-            address,
-            token,
-            clock::now().mono,
-        );
+        let locked = self.lockout.lock().record_failure(address, token, clock::now().mono);
         if locked {
             warn!(%address, "too many invalid tokens from this address: temporarily ignoring its tokens");
         }
@@ -207,7 +204,7 @@ impl Authorizer {
 
     /// On the leader, deletes expired tokens and persists usage. On a follower, reports usage to the leader.
     async fn sweep(&self, local_id: &quorate_proto::MemberId, views: &watch::Receiver<Arc<View>>, control: &Control) {
-        let usage = std::mem::take(&mut *self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner));
+        let usage = std::mem::take(&mut *self.pending_usage.lock());
         if self.leadership().is_some() {
             match self.write_sweep(usage).await {
                 Ok(0) => {}
@@ -237,7 +234,7 @@ impl Authorizer {
     pub fn record_usage(&self, body: &[u8]) {
         let Ok(report) = serde_json::from_slice::<BTreeMap<String, i64>>(body) else { return };
         let (token_table, now) = (self.token_table(), now());
-        let mut usage = self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.pending_usage.lock();
         for (accessor, hour) in report.into_iter().take(USAGE_REPORT_MAX) {
             // The other agent's clock may be wrong, so clamp the time to the last two hours on the local clock.
             let hour = hour.clamp(now - 2 * HOUR, now);

@@ -5,9 +5,9 @@
 //! events twice, but miss none.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{EventReplay, TaskEvent};
 use quorate_proto::MemberId;
@@ -79,8 +79,7 @@ pub struct EventStream {
 
 impl EventStream {
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        // No code panics while it holds the lock halfway through a change.
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 
     /// Resets the stream when this agent becomes the leader in a new epoch.

@@ -351,14 +351,14 @@ mod tests {
         let ring = Ring::new([key(2), key(1)]).unwrap();
         replica.at_rest().update_keyring(Some(ClusterKeyring { revision: 1, ring, removed: Vec::new() }), true);
 
-        fake.lock().unwrap().rejected_key = Some("task/a");
+        fake.lock().rejected_key = Some("task/a");
         let refused = wait_until_unused(&replica, &key(1), epoch, Duration::ZERO).await.unwrap_err();
         let text = refused.to_string();
         assert!(
             text.starts_with("1 stored value is still encrypted at rest with ") && text.contains("task/a"),
             "{text}"
         );
-        fake.lock().unwrap().rejected_key = None;
+        fake.lock().rejected_key = None;
 
         // No stored value is encrypted with this key, but an in-flight write is.
         let in_flight = {

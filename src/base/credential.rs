@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::secret::SecretString;
 use crate::text_file;
@@ -49,11 +51,11 @@ impl Credential {
         read: impl Fn() -> Result<String, E> + Send + Sync + 'static,
     ) -> Self {
         let read = move || read().map_err(|error| error.to_string());
-        let mut values = LAST_GOOD.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = LAST_GOOD.lock();
         let first_value = || Arc::new(Mutex::new(LastGood::new(self.configured.clone())));
         let last_good = Arc::clone(values.entry((name.clone(), definition.clone())).or_insert_with(first_value));
         let configured = if self.configured.expose().trim().is_empty() || !syntax(self.configured.expose()) {
-            last_good.lock().unwrap_or_else(PoisonError::into_inner).value.clone()
+            last_good.lock().value.clone()
         } else {
             self.configured
         };
@@ -77,7 +79,7 @@ impl Credential {
     /// Returns the value to send now. Reads its files.
     pub fn current(&self) -> SecretString {
         let Some(source) = &self.source else { return self.configured.clone() };
-        let mut last_good = source.last_good.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_good = source.last_good.lock();
         let result = (source.read)().and_then(|text| {
             let is_usable = text == last_good.value.expose() || (source.syntax)(&text);
             if is_usable { Ok(text.into()) } else { Err("the new value is malformed".to_owned()) }
@@ -99,7 +101,7 @@ impl Credential {
     /// Whether the latest call of [`Self::current`] found its files unusable.
     pub fn is_stale(&self) -> bool {
         let source = self.source.as_ref();
-        source.is_some_and(|source| source.last_good.lock().unwrap_or_else(PoisonError::into_inner).error.is_some())
+        source.is_some_and(|source| source.last_good.lock().error.is_some())
     }
 
     /// Whether the value comes from files, and can therefore change.

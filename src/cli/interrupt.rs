@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::Once;
 
+use parking_lot::{Mutex, MutexGuard};
 use signal_hook::consts::SIGINT;
 use signal_hook::low_level::{emulate_default_handler, pipe};
 
@@ -43,7 +44,7 @@ pub(super) fn during_run<T>(task: &str, request: impl FnOnce() -> T) -> T {
 
 fn running_tasks() -> MutexGuard<'static, BTreeSet<String>> {
     static TASKS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    TASKS.lock().unwrap_or_else(PoisonError::into_inner)
+    TASKS.lock()
 }
 
 fn install_handler() -> io::Result<()> {

@@ -1,8 +1,8 @@
 //! Retries requests while the cluster has no leader.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::definition::duration;
 
@@ -29,7 +29,7 @@ impl LeaderWait {
             return false;
         }
         let now = clock::now().mono;
-        let started_at = *self.started_at.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+        let started_at = *self.started_at.lock().get_or_insert_with(|| {
             print_stderr(&format!("==> Waiting up to {} for a leader: {message}", duration::show(self.limit)));
             now
         });
@@ -40,6 +40,6 @@ impl LeaderWait {
 
     /// Resets the timeout after a leader responds.
     pub(super) fn reset(&self) {
-        *self.started_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.started_at.lock() = None;
     }
 }

@@ -1,7 +1,8 @@
 //! Parses, checks and serializes API task objects using the agent's configuration.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_agent::handle::{TaskObjects, TaskToCheck};
 use quorate_agent::settings::InvalidTask;
 use quorate_config::task_object::{from_object, to_hcl, to_object};
@@ -29,7 +30,7 @@ impl TaskObjectCodec {
 
     /// Updates the settings that a reload changes. `terraform` has the providers in effect.
     pub(super) fn reload(&self, reloaded: &Settings, terraform: &quorate_terraform::Settings) {
-        let mut guard = self.settings.write().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.settings.write();
         let settings = Arc::make_mut(&mut guard);
         settings.tasks.clone_from(&reloaded.tasks);
         settings.blocks.clone_from(&reloaded.blocks);
@@ -42,7 +43,7 @@ impl TaskObjectCodec {
     }
 
     fn settings(&self) -> Arc<Settings> {
-        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.settings.read().clone()
     }
 }
 

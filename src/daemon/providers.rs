@@ -4,10 +4,10 @@ mod failures;
 mod stable;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use quorate_base::http_client::with_default_scheme;
 use quorate_base::secret::without_credentials;
@@ -86,7 +86,7 @@ impl TemplateClients {
         let fetched = Mutex::new(FetchedSecrets::default());
         let result = render(templates, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await;
         self.failed.record(templates, result.as_ref().err());
-        Ok((result?, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
+        Ok((result?, fetched.into_inner()))
     }
 
     async fn fetch(&self, lookup: Lookup, fetched: &Mutex<FetchedSecrets>) -> Result<Value, FetchError> {
@@ -101,7 +101,7 @@ impl TemplateClients {
         let vault::Secret { body: response, is_dynamic, lease } =
             secret.map_err(|error| FetchError(error.to_string()))?;
         let stable = if is_dynamic { stable::placeholder(&lookup, &response) } else { response.clone() };
-        let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fetched = fetched.lock();
         fetched.responses.insert(lookup.clone(), response.clone());
         fetched.stable.insert(lookup.clone(), stable);
         fetched.has_dynamic |= is_dynamic;

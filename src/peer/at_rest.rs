@@ -10,8 +10,9 @@
 //! `replica::reseal` re-encrypts old values with a new key.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use quorate_core::keyring::ClusterKeyring;
 use quorate_core::records::is_encrypted;
 use quorate_proto::at_rest::{KEY_PREFIX_LEN, KeyId, Keys, OpenError, derive_storage_key};
@@ -219,8 +220,8 @@ impl AtRest {
         self.current().keys.clone()
     }
 
-    fn current(&self) -> std::sync::MutexGuard<'_, CurrentKeys> {
-        self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> parking_lot::MutexGuard<'_, CurrentKeys> {
+        self.shared.current.lock()
     }
 }
 

@@ -36,7 +36,7 @@ use tracing::{debug, warn};
 pub use self::contact::ConnectionInfo;
 pub use self::contents::Transfer;
 use self::frames::{AnonymousRequest, Frame, next_frame, write_frame};
-use self::inbound::{Inbound, lock, perform_handshake};
+use self::inbound::{Inbound, perform_handshake};
 use super::api_request::{ApiRequest, ApiResponse, ForwardedRequest};
 use super::gossip::command::Command;
 use super::gossip_keys::GossipKeys;
@@ -89,12 +89,12 @@ struct Link {
     frames: mpsc::Sender<Frame>,
     pending: PendingResponses,
     /// When the first [`Control::request`] since the last response was sent, as a `Now::mono` time.
-    silent_since: Arc<std::sync::Mutex<Option<Duration>>>,
+    silent_since: Arc<parking_lot::Mutex<Option<Duration>>>,
 }
 
 impl Link {
     fn is_usable(&self) -> bool {
-        !self.frames.is_closed() && lock(&self.silent_since).is_none_or(|since| clock::now().mono < since + SILENCE_MAX)
+        !self.frames.is_closed() && self.silent_since.lock().is_none_or(|since| clock::now().mono < since + SILENCE_MAX)
     }
 }
 
@@ -121,7 +121,7 @@ struct Shared {
 struct InboundLimits {
     /// Addresses of members and seeds.
     member_ips: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
-    unauthenticated: std::sync::Mutex<Inbound>,
+    unauthenticated: parking_lot::Mutex<Inbound>,
     authenticated: Semaphore,
 }
 
@@ -129,8 +129,8 @@ struct InboundLimits {
 struct Outbound {
     links: Mutex<BTreeMap<(SocketAddr, TrafficKind), Link>>,
     /// The key that last worked for each peer.
-    sender_keys: std::sync::Mutex<SenderKeys>,
-    unknown_senders: std::sync::Mutex<UnknownSenders>,
+    sender_keys: parking_lot::Mutex<SenderKeys>,
+    unknown_senders: parking_lot::Mutex<UnknownSenders>,
     next_request_id: std::sync::atomic::AtomicU64,
 }
 
@@ -194,15 +194,15 @@ impl Control {
             trusted_users,
             inbound: InboundLimits {
                 member_ips,
-                unauthenticated: std::sync::Mutex::default(),
+                unauthenticated: parking_lot::Mutex::default(),
                 authenticated: Semaphore::new(AUTHENTICATED_MAX),
             },
             metrics,
             advertise_addr,
             outbound: Outbound {
                 links: Mutex::new(BTreeMap::new()),
-                sender_keys: std::sync::Mutex::default(),
-                unknown_senders: std::sync::Mutex::default(),
+                sender_keys: parking_lot::Mutex::default(),
+                unknown_senders: parking_lot::Mutex::default(),
                 next_request_id: std::sync::atomic::AtomicU64::new(1),
             },
             handlers: Handlers { commands, api_requests, run_requests },
@@ -230,7 +230,7 @@ impl Control {
         response_timeout: Duration,
     ) -> Option<ApiResponse> {
         let link = self.link(to, TrafficKind::Requests).await;
-        lock(&link.silent_since).get_or_insert(clock::now().mono);
+        link.silent_since.lock().get_or_insert(clock::now().mono);
         self.exchange(&link, |request_id| Frame::Request(request_id, AnonymousRequest::new(request)), response_timeout)
             .await
     }
@@ -272,7 +272,7 @@ impl Control {
             Ok(()) => timeout(response_timeout, response).await.ok().and_then(Result::ok),
             Err(_) => None,
         };
-        lock(&link.silent_since).take_if(|_| response.is_some());
+        link.silent_since.lock().take_if(|_| response.is_some());
         link.pending.lock().await.remove(&request_id);
         response
     }
@@ -369,7 +369,7 @@ impl Control {
     /// Connects to a peer with the first key that it accepts.
     async fn connect(&self, to: SocketAddr) -> std::io::Result<(TcpStream, Channel, Option<Fingerprint>)> {
         let ring = self.shared.keys.ring();
-        let keys = ring.as_ref().map(|ring| lock(&self.shared.outbound.sender_keys).keys_to_try(to, ring));
+        let keys = ring.as_ref().map(|ring| self.shared.outbound.sender_keys.lock().keys_to_try(to, ring));
         let keys: Vec<_> = keys.map_or_else(|| vec![None], |keys| keys.into_iter().map(Some).collect());
         let mut last_error = None;
         for fingerprint in keys {
@@ -380,7 +380,7 @@ impl Control {
             match timeout(CONNECT_TIMEOUT, perform_handshake(&mut stream, handshake)).await? {
                 Ok((channel, _)) => {
                     if let Some(fingerprint) = fingerprint {
-                        lock(&self.shared.outbound.sender_keys).record_received(to, fingerprint);
+                        self.shared.outbound.sender_keys.lock().record_received(to, fingerprint);
                     }
                     return Ok((stream, channel, fingerprint));
                 }
@@ -389,7 +389,7 @@ impl Control {
                 Err(error) => return Err(error),
             }
         }
-        let log_due = lock(&self.shared.outbound.unknown_senders).record(to.ip(), clock::now().mono);
+        let log_due = self.shared.outbound.unknown_senders.lock().record(to.ip(), clock::now().mono);
         if log_due.is_some() && ring.is_some() {
             warn!(
                 %to,

@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_base::atomic_file;
 use quorate_core::keyring::{ClusterKeyring, ConfiguredKeyStatus, FirstSeen, KeyringReport, LocalKeyring};
 use quorate_proto::seal::{Key, Ring};
@@ -68,14 +69,14 @@ impl GossipKeys {
 
     /// This agent's report about its keys.
     pub fn report(&self) -> Option<KeyringReport> {
-        self.local.as_ref().map(|local| local.lock().unwrap_or_else(PoisonError::into_inner).report())
+        self.local.as_ref().map(|local| local.lock().report())
     }
 
     /// Returns all known keys, or none if encryption is disabled. The keys that the cluster uses according to the
     /// register come first, starting with the primary. The configured keys, including removed ones, come last.
     pub fn known_keys(&self, register: Option<ClusterKeyring>) -> Vec<Key> {
         let Some(local) = &self.local else { return Vec::new() };
-        let local = local.lock().unwrap_or_else(PoisonError::into_inner);
+        let local = local.lock();
         let replicated_ring = register.as_ref().map(|keyring| keyring.ring.clone());
         let mut rings = vec![local.base_keyring(register).ring, local.ring().clone()];
         rings.extend(replicated_ring);
@@ -92,13 +93,13 @@ impl GossipKeys {
 
     /// Returns the cluster keyring that a key change should start from. `register` is the latest replicated keyring.
     pub fn base_keyring(&self, register: Option<ClusterKeyring>) -> Option<ClusterKeyring> {
-        let local = self.local.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.as_ref()?.lock();
         Some(local.base_keyring(register))
     }
 
     /// Switches to the cluster's replicated keyring. Returns the new keys, or `None` if nothing changed.
     pub fn apply(&self, keyring: ClusterKeyring) -> Option<Ring> {
-        let mut local = self.local.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut local = self.local.as_ref()?.lock();
         let revision = keyring.revision;
         let changed = local.apply(keyring);
         let ring = local.ring().clone();

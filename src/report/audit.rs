@@ -23,10 +23,11 @@ mod thread;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use self::file::LogFile;
@@ -136,7 +137,7 @@ impl AuditTrail {
     /// Counts a client's rejected request. If it should be logged, returns the number of earlier rejections that were
     /// suppressed. `now` is monotonic time.
     pub fn record_rejection(&self, client: Option<IpAddr>, now: Duration) -> Option<u64> {
-        let decision = self.rejections.lock().unwrap_or_else(PoisonError::into_inner).record(client, now);
+        let decision = self.rejections.lock().record(client, now);
         match decision {
             LogDecision::Log(suppressed_count) => Some(suppressed_count),
             LogDecision::Suppress { is_first } => {
@@ -191,7 +192,7 @@ impl AuditTrail {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
@@ -211,7 +212,7 @@ mod tests {
             if self.broken.load(Ordering::Relaxed) {
                 return Err(io::Error::other("broken"));
             }
-            self.lines.lock().unwrap().push(line.to_owned());
+            self.lines.lock().push(line.to_owned());
             Ok(())
         }
 
@@ -228,18 +229,18 @@ mod tests {
         let listener = Arc::new(Mutex::new(Vec::new()));
         let on_written = Arc::clone(&listener);
         let sinks: Vec<Box<dyn Sink>> = vec![Box::new(bad.clone()), Box::new(good.clone())];
-        let trail = AuditTrail::start(sinks, true, move |outcome| on_written.lock().unwrap().push(outcome)).unwrap();
+        let trail = AuditTrail::start(sinks, true, move |outcome| on_written.lock().push(outcome)).unwrap();
         let line = AuditLine::sample();
         trail.write(&line).await.unwrap();
-        assert_eq!(*listener.lock().unwrap(), [WriteOutcome::SinkFailed("memory"), WriteOutcome::Written]);
-        assert_eq!(*good.lines.lock().unwrap(), [line.to_json()]);
+        assert_eq!(*listener.lock(), [WriteOutcome::SinkFailed("memory"), WriteOutcome::Written]);
+        assert_eq!(*good.lines.lock(), [line.to_json()]);
         good.broken.store(true, Ordering::Relaxed);
         let lost = trail.write(&line).await.unwrap_err();
         assert!(lost.to_string().contains("broken"), "{lost}");
-        assert_eq!(listener.lock().unwrap().last(), Some(&WriteOutcome::Lost));
+        assert_eq!(listener.lock().last(), Some(&WriteOutcome::Lost));
         trail.reopen();
         trail.write(&line).await.unwrap();
-        assert_eq!(good.lines.lock().unwrap().len(), 2);
-        assert_eq!(bad.lines.lock().unwrap().len(), 1);
+        assert_eq!(good.lines.lock().len(), 2);
+        assert_eq!(bad.lines.lock().len(), 1);
     }
 }

@@ -136,7 +136,7 @@ impl Metrics {
 
     /// Keeps one series for each replication fault. A lasting fault is never missing from a scrape.
     fn observe_faults(&self, view: &View) {
-        let Ok(mut exported_paths) = self.leadership.exported_faults.lock() else { return };
+        let mut exported_paths = self.leadership.exported_faults.lock();
         let paths = view.replication_faults.iter().map(|fault| ByPath {
             member: fault.member.to_string(),
             address: view.member(&fault.member).map_or_default(|it| it.gossip_addr.to_string()),
@@ -167,9 +167,7 @@ impl Metrics {
     /// Sets the end of this agent's lease on `CLOCK_BOOTTIME` ([`quorate_cluster::Now::boot`]), or `None` if it has
     /// none.
     pub fn set_lease_expiry(&self, expires_at: Option<Duration>) {
-        if let Ok(mut guard) = self.leadership.lease_expiry.lock() {
-            *guard = expires_at;
-        }
+        *self.leadership.lease_expiry.lock() = expires_at;
     }
 
     /// Counts an election started by this agent.
@@ -206,9 +204,7 @@ impl Metrics {
 
     /// Sets the address of the gossip socket, for which the kernel counts dropped datagrams.
     pub fn set_gossip_addr(&self, bind_addr: SocketAddr) {
-        if let Ok(mut guard) = self.traffic.gossip_addr.lock() {
-            *guard = Some(bind_addr);
-        }
+        *self.traffic.gossip_addr.lock() = Some(bind_addr);
     }
 
     /// Counts a rejected control connection; `reason` is one of [`CONNECTION_REJECTION_REASONS`].
@@ -305,7 +301,7 @@ impl MetricsText for Metrics {
     }
 
     fn lease_remaining(&self) -> Option<Duration> {
-        let expires_at = self.leadership.lease_expiry.lock().ok().and_then(|guard| *guard)?;
+        let expires_at = (*self.leadership.lease_expiry.lock())?;
         Some(expires_at.saturating_sub(clock::now().boot))
     }
 

@@ -13,10 +13,11 @@ mod table;
 mod text;
 mod writer;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::clock;
 use quorate_core::task::{LogLimits as Bounds, RunId, TaskName};
 use quorate_proto::Epoch;
@@ -109,8 +110,7 @@ impl LiveLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: nothing panics in the middle of an update while holding the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Appends text to the log.
@@ -204,7 +204,7 @@ impl Logs {
     }
 
     fn live_logs(&self) -> MutexGuard<'_, LogTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Opens a run's log, or reopens it for another attempt. Removes the task's older logs, except those queued for

@@ -13,9 +13,10 @@ pub mod relay;
 pub mod service;
 pub(crate) mod unsaved;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
@@ -390,7 +391,7 @@ impl RunCredentials {
 
     /// Returns a copy of the credentials, for [`Self::restore`].
     pub fn snapshot(&self) -> StateCredentials {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.runs.lock().clone()
     }
 
     /// Returns the agent that executes the runs.
@@ -400,17 +401,17 @@ impl RunCredentials {
 
     /// Issues credentials for a run. See [`StateCredentials::issue`].
     pub fn issue(&self, access: StateAccess, secret: [u8; 16]) -> Credential {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).issue(access, secret)
+        self.runs.lock().issue(access, secret)
     }
 
     /// Revokes a finished run's credentials.
     pub fn revoke(&self, run: RunId) {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).revoke(run);
+        self.runs.lock().revoke(run);
     }
 
     /// Identifies the run by its credentials.
     pub fn authenticate(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, StateAuthError> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).check(username, password, task)
+        self.runs.lock().check(username, password, task)
     }
 }
 
@@ -456,7 +457,7 @@ mod tests {
 
     impl Registers for Slow {
         fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>> {
-            Box::pin(async { self.readable(key).map(|()| self.registers.lock().unwrap().get(key).cloned()) })
+            Box::pin(async { self.readable(key).map(|()| self.registers.lock().get(key).cloned()) })
         }
 
         fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult> {
@@ -474,13 +475,13 @@ mod tests {
                     return Err(error);
                 }
                 let has_writes = entries.into_iter().filter_map(|entry| Some((entry.key, entry.value?)));
-                self.registers.lock().unwrap().extend(has_writes);
+                self.registers.lock().extend(has_writes);
                 Ok(())
             })
         }
 
         fn leadership(&self) -> Option<Leadership> {
-            let mut looks = self.looks.lock().unwrap();
+            let mut looks = self.looks.lock();
             *looks = looks.checked_sub(1)?;
             Some(Leadership {
                 leader: agent("a9"),
@@ -554,7 +555,7 @@ mod tests {
                 panic!("it was taken for absent")
             };
             assert!(reason.contains("is encrypted with key") && reason.contains("not lost"), "{reason}");
-            assert_eq!(handler.registers.registers.lock().unwrap().len(), 1, "and nothing was written");
+            assert_eq!(handler.registers.registers.lock().len(), 1, "and nothing was written");
         }
         let handler = StateHandler::new(Slow { unreadable: Some("state/"), ..Slow::new(9) }, LeadershipMode::Quorum);
         let list = StateCall { task: TaskName::default(), caller: StateCaller::Operator, request: StateRequest::List };

@@ -14,9 +14,10 @@
 mod delivery;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::task::{Outcome, RunId, StartAttempt, TaskName, Trigger};
 use quorate_proto::{Epoch, MemberId};
@@ -123,7 +124,7 @@ impl Traces {
 
     fn with_state<T>(&self, action: impl FnOnce(&Inner, &mut State) -> Option<T>) -> Option<T> {
         let inner = self.0.as_deref()?;
-        action(inner, &mut inner.state.lock().unwrap_or_else(PoisonError::into_inner))
+        action(inner, &mut inner.state.lock())
     }
 
     /// Opens a run's trace, or continues it for another attempt. The trace starts at the run's start time

@@ -1,9 +1,10 @@
 //! The list of an agent's sources.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Query, QueryFault, Site, SourceId};
@@ -116,6 +117,6 @@ impl Registry {
     }
 
     fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, PolledInventory>> {
-        self.inventories.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inventories.lock()
     }
 }

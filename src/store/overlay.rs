@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
 use super::error::DbError;
@@ -78,11 +78,11 @@ fn page_ranges(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, 
 
 impl StorageBackend for Overlay {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.changes.lock().unwrap_or_else(PoisonError::into_inner).length)
+        Ok(self.changes.lock().length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.lock();
         let end = offset.checked_add(out.len() as u64).filter(|&end| end <= changes.length);
         end.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         let mut remaining = out;
@@ -99,7 +99,7 @@ impl StorageBackend for Overlay {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = self.changes.lock();
         if length < changes.length {
             changes.visible_length = changes.visible_length.min(length);
             changes.pages.retain(|&page, _| page * PAGE_SIZE < length);
@@ -116,7 +116,7 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = self.changes.lock();
         let mut remaining = data;
         for (page, page_offset, size) in page_ranges(offset, data.len()) {
             let (chunk, tail) = remaining.split_at(size);

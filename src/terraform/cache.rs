@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use regex::Regex;
@@ -57,7 +58,7 @@ impl Caches {
         let env = env.to_vec();
         let open_cache = move || cache_directory(&env).map(|path| (File::open(&path).ok(), path));
         let (directory, path) = runtime::spawn_blocking(open_cache).await.ok()??;
-        let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path.clone()).or_default());
+        let queue = Arc::clone(self.0.lock().entry(path.clone()).or_default());
         let queue = queue.lock_owned().await;
         while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
             tokio::time::sleep(POLL_INTERVAL).await;

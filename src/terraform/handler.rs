@@ -6,10 +6,10 @@ mod panos;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use panos::Panos;
+use parking_lot::Mutex;
 use quorate_core::definition::spec::TerraformWork;
 use serde_json::Value;
 
@@ -89,7 +89,7 @@ impl Handler {
         match self {
             Self::Panos(panos) => panos.commit(env, dir, RETRIES, INITIAL_BACKOFF).await.map_err(HandlerFailure),
             Self::Fake { name, fails, succeeds_first } => {
-                let is_first_call = called_handlers.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
+                let is_first_call = called_handlers.0.lock().insert(name.clone());
                 if *fails && !(is_first_call && *succeeds_first) {
                     Err(HandlerFailure(format!("error {name}")))
                 } else {

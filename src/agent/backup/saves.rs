@@ -1,9 +1,10 @@
 //! Serves snapshots. Each is a point-in-time copy of the replicated store, taken when the save starts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
@@ -100,6 +101,6 @@ impl Saves {
     }
 
     fn lock_active(&self) -> MutexGuard<'_, BTreeMap<u64, Save>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        self.active.lock()
     }
 }

@@ -4,8 +4,9 @@ mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::NewQueries;
@@ -99,7 +100,7 @@ impl Sources {
 
     /// Adds watches for these queries and keeps the existing ones. `new_queries` covers only the added queries.
     pub(super) fn add_watches(&mut self, queries: BTreeSet<Query>, new_queries: NewQueries) {
-        let mut all_new_queries = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all_new_queries = self.new_queries.lock();
         for query in &queries {
             all_new_queries.remove(query);
         }

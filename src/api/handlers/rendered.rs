@@ -1,8 +1,9 @@
 //! Caches the response for the latest snapshot, so that all polling clients share one rendering.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_agent::handle::ApiResponse;
 
 /// The cached response for a `T`. Responses for the same snapshot differ only in their request ID.
@@ -31,7 +32,7 @@ impl<T> ResponseCache<T> {
         request_id: &str,
         render: impl FnOnce() -> ApiResponse,
     ) -> ApiResponse {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         let id = request_id.as_bytes();
         if let Some(cached) =
             cache.as_ref().filter(|cached| Arc::ptr_eq(&cached.snapshot, snapshot) && cached.id_range.len() == id.len())

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -19,6 +19,7 @@ use actix_web::http::{ConnectionType, Method, StatusCode, header};
 use actix_web::{App, HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
 use quorate_base::runtime;
@@ -77,18 +78,18 @@ struct RunApiContext {
 impl RunApiContext {
     /// Returns when a run started waiting for a leader, if an earlier request is still unanswered.
     fn leader_wait_start(&self, access: &StateAccess) -> Option<Duration> {
-        self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).get(&access.token.run).copied()
+        self.leader_waits.lock().get(&access.token.run).copied()
     }
 
     /// Records that a request from `requested_at` has just failed. Returns when the run started waiting. An attempt that
     /// hung on this agent's disk was no search for a leader, and does not use up the time for one.
     fn begin_leader_wait(&self, access: &StateAccess, requested_at: Duration) -> Duration {
         let started_at = requested_at.max(clock::now().mono.saturating_sub(limits::RETRY_WINDOW_MIN));
-        *self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).entry(access.token.run).or_insert(started_at)
+        *self.leader_waits.lock().entry(access.token.run).or_insert(started_at)
     }
 
     fn clear_leader_wait(&self, access: &StateAccess) {
-        self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).remove(&access.token.run);
+        self.leader_waits.lock().remove(&access.token.run);
     }
 }
 

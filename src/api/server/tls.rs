@@ -6,10 +6,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_agent::handle::MetricsText;
 pub use quorate_base::tls::CaSource;
 pub use quorate_base::tls::server::{Tls, TlsError};
@@ -81,7 +82,7 @@ impl ReloadingCertificate {
     /// The certificate and key, read again if their files have changed.
     fn reload_if_changed(&self) -> Arc<CertifiedKey> {
         // The pair is complete even if a thread panicked while it held the lock.
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let versions = file_versions(&self.tls);
         if current.0 != versions {
             // Record the file versions even if the files are unusable, so that each change logs only one warning.

@@ -1,8 +1,9 @@
 //! A long-lived HTTP client that follows its certificate files.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::ClientBuilder;
 use rustls::ClientConfig;
 
@@ -74,7 +75,7 @@ impl RenewingClient {
 
     fn renew(&self) -> MutexGuard<'_, Generation> {
         let Shared { settings, current } = &*self.0;
-        let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = current.lock();
         if let Some(files) = settings.tls.last_good_files().ok().filter(|files| !files.is_same(&current.files)) {
             match settings.build(files) {
                 Ok(renewed) => *current = renewed,

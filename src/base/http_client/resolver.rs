@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quorate_cluster::collections::Sort as _;
 use reqwest::Url;
 use tokio::net::TcpStream;
@@ -78,15 +79,15 @@ impl Drop for PendingLookup {
 /// Returns a host's addresses, without a port.
 pub(super) async fn lookup(host: String) -> io::Result<Vec<SocketAddr>> {
     // If no name server responds, a check that waited for each lookup would mostly pass on another request's connection.
-    let is_unresolved = lock(&UNRESOLVED_HOSTS).contains(&host);
+    let is_unresolved = UNRESOLVED_HOSTS.lock().contains(&host);
     let _pending = if is_unresolved { None } else { PendingLookup::start() };
     // The result is recorded even if the request gives up.
     let lookup = runtime::spawn_blocking(move || {
         let result = (host.as_str(), 0).to_socket_addrs();
         if result.is_ok() {
-            lock(&UNRESOLVED_HOSTS).remove(&host);
+            UNRESOLVED_HOSTS.lock().remove(&host);
         } else {
-            lock(&UNRESOLVED_HOSTS).insert(host);
+            UNRESOLVED_HOSTS.lock().insert(host);
         }
         result
     });
@@ -124,7 +125,7 @@ pub(super) async fn address_lost(server: &Url) {
 fn with_addresses<T>(server: &Url, access: impl FnOnce(&mut Addresses) -> T) -> T {
     let key =
         format!("{}:{}", server.host_str().unwrap_or_default(), server.port_or_known_default().unwrap_or_default());
-    access(lock(&SERVERS).entry(key).or_default())
+    access(SERVERS.lock().entry(key).or_default())
 }
 
 /// Opens and closes one connection to each address. Returns those that neither accepted nor refused it in time.
@@ -156,10 +157,6 @@ impl Drop for PendingRequest<'_> {
             with_addresses(server, |known| known.test = Arc::default());
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -218,6 +215,6 @@ mod tests {
         let server = Url::parse("http://localhost:1").unwrap();
         let mut addresses = ["[::1]:0", "127.0.0.1:0", "127.0.0.1:0"].map(|address| address.parse().unwrap());
         put_silent_last(&mut addresses, &server).await;
-        assert!(!lock(&SERVERS).contains_key("localhost:1"));
+        assert!(!SERVERS.lock().contains_key("localhost:1"));
     }
 }

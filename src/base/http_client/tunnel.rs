@@ -4,7 +4,7 @@
 //! gets a single-use proxy on the loopback, which asks the real proxy for the server's address. TLS stays end to end.
 
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -14,6 +14,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use rustls::ClientConfig;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -115,7 +116,7 @@ impl Tunnels {
     }
 
     fn last_error(&self) -> MutexGuard<'_, Option<BoxError>> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_error.lock()
     }
 }
 

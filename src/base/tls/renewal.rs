@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 
 use super::verify::TrustedCertificates;
@@ -66,7 +67,7 @@ impl<T> FileCache<T> {
         files: &[PathBuf],
         read: impl FnOnce() -> Result<T, FileError>,
     ) -> Result<Arc<T>, FileError> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let stamp = |file: &PathBuf| file.metadata().ok().map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()));
         let stamps: Vec<FileStamp> = files.iter().map(stamp).collect();
         let Some(entry) = entries.get_mut(configured) else {

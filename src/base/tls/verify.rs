@@ -2,8 +2,9 @@
 //! except for the kinds that it always rejects but Go accepts, which have their own check.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -142,7 +143,7 @@ impl ServerCertVerifier for ServerVerifier {
             ServerTrust::Any => Ok(ServerCertVerified::assertion()),
             ServerTrust::Configured(trust_store) => verify(trust_store),
             ServerTrust::System(trust_store) => {
-                let mut trust_store = trust_store.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut trust_store = trust_store.lock();
                 if let Some(Ok(verified)) = trust_store.as_ref().map(verify) {
                     return Ok(verified);
                 }

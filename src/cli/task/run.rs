@@ -1,9 +1,9 @@
 //! `quorate task run`: requests a run, and with `-wait` follows it until it finishes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
+use parking_lot::Mutex;
 use quorate_api::Endpoint;
 use quorate_api::bodies::{RunBody, RunText};
 use quorate_api::endpoints::{RETRY_TASK, RUN_TASK};
@@ -103,7 +103,7 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let requested_runs = Mutex::new(BTreeMap::new());
-    let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock_runs = || requested_runs.lock();
     batch.run_step(|name, _| {
         let requested_run =
             RequestedRun::send(&client, name, args.endpoint(name)).map_err(|error| Failure::new(error.to_string()))?;

@@ -1,8 +1,8 @@
 //! Prints the warnings about a task that is created or deployed, on standard error.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quorate_config::TaskFile;
 use quorate_core::definition::spec::Work;
 use serde_json::Value;
@@ -15,7 +15,7 @@ static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Prints a warning, unless this command has printed it before.
 pub(super) fn print_once(text: &str) {
-    if PRINTED.lock().is_ok_and(|mut printed| printed.insert(text.to_owned())) {
+    if PRINTED.lock().insert(text.to_owned()) {
         print_stderr(&format!("==> Warning: {}", clean(text)));
     }
 }

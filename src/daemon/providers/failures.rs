@@ -1,8 +1,9 @@
 //! Remembers the Vault templates that could not be rendered, so that the `vault` check can retry them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_terraform::template::{RenderError, Templated, vault_templates};
 
 /// The maximum number of templates. Those of deleted tasks are never rendered again.
@@ -49,6 +50,6 @@ impl FailedTemplates {
     }
 
     fn texts(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

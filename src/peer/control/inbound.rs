@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
@@ -39,14 +39,10 @@ pub(super) struct InboundSlot {
 
 impl Drop for InboundSlot {
     fn drop(&mut self) {
-        let mut inbound = lock(&self.shared.inbound.unauthenticated);
+        let mut inbound = self.shared.inbound.unauthenticated.lock();
         inbound.admissions.release(self.ticket);
         inbound.eviction_tokens.remove(&self.ticket);
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Control {
@@ -74,7 +70,7 @@ impl Control {
     fn admit(&self, peer: SocketAddr) -> Option<InboundSlot> {
         let addr = peer.ip().to_canonical();
         let is_known = self.shared.inbound.member_ips.borrow().contains(&addr);
-        let mut inbound = lock(&self.shared.inbound.unauthenticated);
+        let mut inbound = self.shared.inbound.unauthenticated.lock();
         match inbound.admissions.admit(addr, is_known, clock::now().mono) {
             Admission::Rejected(reason) => {
                 self.shared.metrics.record_rejected_connection(reason);

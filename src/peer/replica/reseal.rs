@@ -173,7 +173,7 @@ mod tests {
         let (replica, fake) = fake_leader(with(&[[2; 32], [1; 32]], true));
         let (old, lost) = (Keys::new(&[[1; 32]], true), Keys::new(&[[9; 32]], true));
         {
-            let mut fake = fake.lock().unwrap();
+            let mut fake = fake.lock();
             for number in 0..200 {
                 let key = format!("task/{number}");
                 let stored_value = if number % 2 == 0 { text(&key) } else { old.encrypt(&key, text(&key)) };
@@ -202,40 +202,40 @@ mod tests {
             assert_eq!(replica.get(&key).await, Ok(Some(text(&key))));
         }
         let replaced = {
-            let fake = fake.lock().unwrap();
+            let fake = fake.lock();
             assert_eq!(fake.entries["run/a"].1, text("run/a"), "it is kept as it is");
             assert_eq!(fake.entries["history/lost"].1, lost.encrypt("history/lost", text("history/lost")));
             fake.replace_count
         };
         assert!(replaced <= 6, "{replaced} writes: small values go together");
         assert_eq!(replica.reencrypt(EPOCH).await.written, 0, "nothing is written twice");
-        assert_eq!(fake.lock().unwrap().replace_count, replaced);
+        assert_eq!(fake.lock().replace_count, replaced);
     }
 
     #[tokio::test]
     async fn values_are_rewritten_as_plaintext_when_encryption_is_disabled() {
         let (replica, fake) = fake_leader(with(&[[1; 32]], false));
         let encrypted = Keys::new(&[[1; 32]], true).encrypt("task/a", text("task/a"));
-        fake.lock().unwrap().put("task/a", encrypted);
+        fake.lock().put("task/a", encrypted);
         assert_eq!(replica.reencrypt(EPOCH).await.written, 1);
-        assert_eq!(fake.lock().unwrap().entries["task/a"].1, text("task/a"));
+        assert_eq!(fake.lock().entries["task/a"].1, text("task/a"));
     }
 
     #[tokio::test]
     async fn a_concurrent_write_is_not_overwritten_and_a_refusal_is_reported() {
         let (replica, fake) = fake_leader(with(&[[1; 32]], true));
         {
-            let mut fake = fake.lock().unwrap();
+            let mut fake = fake.lock();
             fake.put("task/a", text("older"));
             fake.put("task/b", text("b"));
             fake.concurrent_write = Some(("task/a", text("newer")));
         }
         replica.reencrypt(EPOCH).await;
         assert_eq!(replica.get("task/a").await, Ok(Some(text("newer"))));
-        assert!(!fake.lock().unwrap().entries["task/a"].1.starts_with(b"the value"), "and it is sealed");
+        assert!(!fake.lock().entries["task/a"].1.starts_with(b"the value"), "and it is sealed");
 
         {
-            let mut fake = fake.lock().unwrap();
+            let mut fake = fake.lock();
             fake.put("task/c", text("c"));
             fake.rejected_key = Some("task/c");
         }

@@ -2,8 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "only tests use this module")]
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_proto::message::Value;
 use quorate_proto::{Epoch, Instance, MemberId, Seq, WriteVersion};
 use quorate_store::Store;
@@ -59,7 +60,7 @@ pub fn fake_leader(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = Store::open(dir.path(), &MemberId::new("a1").unwrap(), Instance([1; 16]), 0).unwrap();
         while let Some(command) = command_rx.recv().await {
-            let mut fake = shared.lock().unwrap();
+            let mut fake = shared.lock();
             match command {
                 Command::Read { prefix, max_bytes, reply, .. } => {
                     let registers = fake.entries.iter().filter(|(key, _)| key.starts_with(&prefix));

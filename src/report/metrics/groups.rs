@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -174,7 +174,7 @@ impl TrafficMetrics {
 
     /// Reads how many datagrams the kernel has dropped.
     pub(super) fn refresh_queue_drops(&self) {
-        let bind_addr = self.gossip_addr.lock().ok().and_then(|guard| *guard);
+        let bind_addr = *self.gossip_addr.lock();
         if let Some(dropped) = bind_addr.and_then(udp_queue::drop_count) {
             self.queue_drops.inner().store(dropped, std::sync::atomic::Ordering::Relaxed);
         }
@@ -241,7 +241,7 @@ impl RunMetrics {
 
     /// Records that this task has its own series.
     pub(super) fn add_task(&self, task: &str) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         if !tasks.contains(task) {
             tasks.insert(task.to_owned());
         }
@@ -249,7 +249,7 @@ impl RunMetrics {
 
     /// Removes the series of the tasks that no longer exist.
     pub(super) fn retain(&self, exists: impl Fn(&String) -> bool) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         for task in tasks.extract_if(.., |task| !exists(task)) {
             for outcome in Outcome::ALL {
                 self.finished.remove(&ByTaskAndOutcome { task: task.clone(), outcome: outcome.label() });

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Error;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 use prometheus_client::metrics::MetricType;
@@ -52,11 +53,11 @@ impl ScrapeCollector {
     }
 
     pub(super) fn set_certificate(&self, validity: CertificateValidity) {
-        *self.certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(validity);
+        *self.certificate.lock() = Some(validity);
     }
 
     pub(super) fn certificate(&self) -> Option<CertificateValidity> {
-        *self.certificate.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.certificate.lock()
     }
 
     /// Returns the existing tasks. Only the leader knows them.

@@ -17,7 +17,7 @@ use quorate_guardian::RunKey;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info, warn};
 
-use super::leases::{DelegatedLeases, ExecutorRun, lock};
+use super::leases::{DelegatedLeases, ExecutorRun};
 use super::start::StartRecord;
 use crate::revisions::LocalModuleReader;
 use crate::runner::{RunOutcome, Runner};
@@ -61,7 +61,7 @@ impl Executor {
                 Err(reason) => Reply::Rejected(reason),
             },
             Call::Cancel { run, cancelled_by, grace } => {
-                let task = lock(&self.leases.runs).get(&run).map(|it| it.task.clone());
+                let task = self.leases.runs.lock().get(&run).map(|it| it.task.clone());
                 if let Some(task) = task {
                     self.runner.cancel(&task, run, &cancelled_by, grace);
                 }
@@ -82,7 +82,7 @@ impl Executor {
             self.runner.accept(&start).await.map_err(|error| error.to_string())?;
         }
         // A task's next run can arrive before the previous run's result is acknowledged.
-        let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.run_name && *run != start.run);
+        let is_busy = || self.leases.runs.lock().iter().any(|(run, it)| it.task == start.run_name && *run != start.run);
         let deadline = clock::now().mono + END_REPORT_TIMEOUT;
         while is_busy() && clock::now().mono < deadline {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -92,7 +92,7 @@ impl Executor {
         }
         {
             // The locks are always taken in this order.
-            let (mut delegated_runs, mut runs) = (lock(&self.leases.delegated_runs), lock(&self.leases.runs));
+            let (mut delegated_runs, mut runs) = (self.leases.delegated_runs.lock(), self.leases.runs.lock());
             match delegated_runs.handle_assignment(&start.run_name, start.run, start.attempt, epoch) {
                 AssignmentDecision::New => {}
                 AssignmentDecision::Duplicate => return Ok(()),
@@ -174,8 +174,8 @@ impl Executor {
         self.runner.processes.withdraw_success(run);
         self.runner.processes.interruptions.remove(run);
         self.runner.logs.release(run);
-        let mut delegated_runs = lock(&self.leases.delegated_runs);
-        lock(&self.leases.runs).remove(&run);
+        let mut delegated_runs = self.leases.delegated_runs.lock();
+        self.leases.runs.lock().remove(&run);
         delegated_runs.remove(run);
     }
 
@@ -192,7 +192,7 @@ impl Executor {
     async fn report_result(&self, task: &str, run: RunId, attempt: u32, end: RunEnd) -> Receipt {
         let call = Call::Ended { from: self.leases.executor_process(), run, attempt, end };
         let mut first_failure_at = None;
-        let is_stopped = || lock(&self.leases.delegated_runs).is_stopped(run);
+        let is_stopped = || self.leases.delegated_runs.lock().is_stopped(run);
         while self.runner.processes.exits.is_delivering(|other| other == run) && !is_stopped() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -230,7 +230,7 @@ impl Executor {
     /// Uploads the new part of a log. A new leader responds with offset zero and then receives the whole log.
     async fn send_log(&self, run: RunId) {
         let Some(live_log) = self.runner.logs.get(run) else { return };
-        let mut offset = lock(&self.leases.runs).get(&run).map_or(0, |it| it.uploaded_bytes);
+        let mut offset = self.leases.runs.lock().get(&run).map_or(0, |it| it.uploaded_bytes);
         loop {
             let Some((chunk, _)) = live_log.read(offset, LOG_CHUNK_MAX) else { return };
             let (next_offset, total_bytes) = (chunk.next_offset, chunk.total_bytes);
@@ -239,7 +239,7 @@ impl Executor {
             else {
                 return;
             };
-            if let Some(entry) = lock(&self.leases.runs).get_mut(&run) {
+            if let Some(entry) = self.leases.runs.lock().get_mut(&run) {
                 entry.uploaded_bytes = received_bytes;
             }
             // Everything is sent, or the leader does not accept more.
@@ -254,7 +254,7 @@ impl Executor {
     pub fn stop(&self, reason: &str) {
         self.stopping.store(true, Ordering::Release);
         for key in self.leases.keys() {
-            lock(&self.leases.delegated_runs).stop(key.id().into());
+            self.leases.delegated_runs.lock().stop(key.id().into());
             self.runner.processes.guardian.stop(&key, reason, None);
         }
         self.leases.changed.notify_waiters();
@@ -292,9 +292,9 @@ impl Executor {
     /// Cancels runs from previous leaders that have not started yet. The leader of `epoch`, which may be this agent,
     /// schedules their tasks.
     fn cancel_unstarted_before(&self, epoch: Epoch) {
-        let stale_runs = lock(&self.leases.delegated_runs).handle_leader(epoch);
+        let stale_runs = self.leases.delegated_runs.lock().handle_leader(epoch);
         for run in stale_runs {
-            let Some(task) = lock(&self.leases.runs).get(&run).map(|it| it.task.clone()) else { continue };
+            let Some(task) = self.leases.runs.lock().get(&run).map(|it| it.task.clone()) else { continue };
             info!(task = task.as_str(), %run, %epoch, "not starting run: the leader changed");
             self.runner.cancel(&task, run, "the leader changed", None);
             self.leases.changed.notify_waiters();
@@ -329,15 +329,15 @@ impl Executor {
         let is_decided = undecided.is_empty();
         let response = LeaderResponse { epoch, lease_remaining, adoption_window, runs, undecided };
         let decisions =
-            lock(&self.leases.delegated_runs).handle_response(&response, &queried_runs, request_time, clock::now());
+            self.leases.delegated_runs.lock().handle_response(&response, &queried_runs, request_time, clock::now());
         for (run, decision) in decisions {
-            let Some(entry) = lock(&self.leases.runs).get(&run).cloned() else { continue };
+            let Some(entry) = self.leases.runs.lock().get(&run).cloned() else { continue };
             let key = RunKey::new(entry.task.as_str(), run.uuid());
             match decision {
                 RunDecision::Extended { lease, adopted } => {
                     self.runner.processes.guardian.extend_delegated(&key, &lease);
                     if adopted {
-                        lock(&self.leases.runs).entry(run).and_modify(|it| it.leader.clone_from(leader));
+                        self.leases.runs.lock().entry(run).and_modify(|it| it.leader.clone_from(leader));
                         info!(task = entry.task.as_str(), %run, %epoch, %leader, "the run continues under the new leader");
                     }
                 }
@@ -353,8 +353,8 @@ impl Executor {
     }
 
     fn run_queries(&self) -> Vec<RunQuery> {
-        let delegated_runs = lock(&self.leases.delegated_runs);
-        let runs = lock(&self.leases.runs);
+        let delegated_runs = self.leases.delegated_runs.lock();
+        let runs = self.leases.runs.lock();
         let active_runs = runs.iter().filter(|(run, _)| !delegated_runs.is_stopped(**run));
         let queries = active_runs.map(|(run, entry)| RunQuery {
             run: *run,

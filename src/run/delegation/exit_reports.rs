@@ -1,9 +1,10 @@
 //! Reports detached runs, which no leader tracks anymore, to the current leader, and kills the runs listed in its
 //! response. [`ExitTracker`] decides what to report.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::{clock, runtime};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::delegation::exits::{DetachedRun, ExitTracker, REPORT_INTERVAL};
@@ -15,7 +16,6 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::Transport;
-use super::leases::lock;
 use crate::state::unsaved::deliver;
 
 /// The timeout of one report. The next one is sent without waiting for it if the leader changes.
@@ -39,7 +39,7 @@ impl Drop for PendingDelivery {
 
 impl ExitReports {
     pub fn update(&self, change: impl FnOnce(&mut ExitTracker)) {
-        change(&mut lock(&self.exits));
+        change(&mut self.exits.lock());
         self.changed.notify_one();
     }
 
@@ -50,14 +50,14 @@ impl ExitReports {
 
     /// Whether a matching run's exit report is delayed until its unsaved state or hold reaches the leader.
     pub fn is_delivering(&self, matches: impl Fn(RunId) -> bool) -> bool {
-        lock(&self.exits).runs_with_pending_delivery().into_iter().any(matches)
+        self.exits.lock().runs_with_pending_delivery().into_iter().any(matches)
     }
 
     /// Sends exit reports to the leader until the agent shuts down.
     pub(super) async fn run(self: Arc<Self>, transport: Transport, guardian: Guardian, states: Arc<dyn StateService>) {
         let mut views = transport.views.clone();
         loop {
-            let runs = lock(&self.exits).report(clock::now());
+            let runs = self.exits.lock().report(clock::now());
             if runs.is_empty() {
                 self.changed.notified().await;
                 continue;
@@ -99,6 +99,6 @@ impl ExitReports {
                 guardian.stop(&key, "a later run may have started", Some(Duration::ZERO));
             }
         }
-        lock(&self.exits).acknowledge(runs)
+        self.exits.lock().acknowledge(runs)
     }
 }

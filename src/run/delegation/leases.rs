@@ -1,9 +1,9 @@
 //! This agent's leases for delegated runs, and the calls that all runs make to their leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_cluster::Lease;
 use quorate_cluster::member::MemberState;
@@ -65,11 +65,6 @@ impl std::fmt::Debug for DelegatedLeases {
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is harmless: nothing panics in the middle of an update while holding these locks.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl DelegatedLeases {
     /// Creates an empty set of leases.
     pub fn new(boot_nonce: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
@@ -80,7 +75,7 @@ impl DelegatedLeases {
 
     /// Whether this run was delegated to this agent.
     pub fn contains(&self, run: RunId) -> bool {
-        lock(&self.runs).contains_key(&run)
+        self.runs.lock().contains_key(&run)
     }
 
     /// Whether the cluster has another member that could run a task, even if that member is down now.
@@ -92,21 +87,21 @@ impl DelegatedLeases {
 
     /// Returns the runs delegated to this agent.
     pub fn keys(&self) -> Vec<RunKey> {
-        lock(&self.runs).iter().map(|(run, it)| RunKey::new(it.task.as_str(), run.uuid())).collect()
+        self.runs.lock().iter().map(|(run, it)| RunKey::new(it.task.as_str(), run.uuid())).collect()
     }
 
     /// Whether this agent has no delegated runs.
     pub fn is_idle(&self) -> bool {
-        lock(&self.runs).is_empty()
+        self.runs.lock().is_empty()
     }
 
     /// Returns this agent's delegated run of `task`, even if it has not started.
     pub fn run_for_task(&self, task: &str) -> Option<RunId> {
-        lock(&self.delegated_runs).run_for_task(task)
+        self.delegated_runs.lock().run_for_task(task)
     }
 
     pub(super) fn has_started(&self, run: RunId) -> bool {
-        lock(&self.delegated_runs).lease(run).is_some()
+        self.delegated_runs.lock().lease(run).is_some()
     }
 
     /// Returns a lease with more than `margin` remaining, which a run needs to start a process. Waits for as long as
@@ -115,7 +110,7 @@ impl DelegatedLeases {
         loop {
             let changed = self.changed.notified();
             let (lease, is_stopped) = {
-                let delegated_runs = lock(&self.delegated_runs);
+                let delegated_runs = self.delegated_runs.lock();
                 (delegated_runs.lease(run), delegated_runs.is_stopped(run))
             };
             let now = clock::now();
@@ -150,7 +145,7 @@ impl DelegatedLeases {
         match response {
             Some(Reply::Grant { epoch, lease_remaining, adoption_window, runs, .. }) => {
                 let response = LeaderResponse { epoch, lease_remaining, adoption_window, runs, undecided: Vec::new() };
-                lock(&self.delegated_runs).handle_response(&response, &[(run, attempt)], requested_at, clock::now());
+                self.delegated_runs.lock().handle_response(&response, &[(run, attempt)], requested_at, clock::now());
                 self.changed.notify_waiters();
                 self.renew_now.notify_one();
                 Ok(())
@@ -165,7 +160,7 @@ impl DelegatedLeases {
     async fn wait_until_stopped(&self, run: RunId) {
         loop {
             let changed = self.changed.notified();
-            if lock(&self.delegated_runs).is_stopped(run) {
+            if self.delegated_runs.lock().is_stopped(run) {
                 return;
             }
             changed.await;
@@ -266,7 +261,7 @@ impl DelegatedLeases {
     }
 
     fn granting_leader(&self, run: RunId) -> Option<MemberId> {
-        lock(&self.runs).get(&run).map(|it| it.leader.clone())
+        self.runs.lock().get(&run).map(|it| it.leader.clone())
     }
 
     /// Retries the request while no leader is tracking the run, until the run's deadline. This gives the next leader
@@ -278,7 +273,7 @@ impl DelegatedLeases {
         loop {
             let response = self.send_call(run, call, WRITE_TIMEOUT).await;
             let may_continue = {
-                let (delegated_runs, now) = (lock(&self.delegated_runs), clock::now());
+                let (delegated_runs, now) = (self.delegated_runs.lock(), clock::now());
                 let deadline = delegated_runs
                     .lease(run)
                     .filter(|_| !delegated_runs.is_stopped(run))

@@ -2,9 +2,10 @@
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::View;
@@ -130,7 +131,7 @@ impl LocalModuleReader {
         if request.stored_packages(&name).next().is_some() {
             return request.check_config(scan, tasks_on_disk);
         }
-        let mut unstored_scans = self.unstored_scans.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unstored_scans = self.unstored_scans.lock();
         if request.last_scan.digests.is_empty()
             && let Some(last_scan) = unstored_scans.get(&name).filter(|last_scan| last_scan.config == request.config)
         {
@@ -274,12 +275,12 @@ impl LocalModuleReader {
 
     /// Updates the known tasks and their revisions.
     pub fn set_registry(&self, registry: TaskRegistry) {
-        *self.registry.lock().unwrap_or_else(PoisonError::into_inner) = Some(registry);
+        *self.registry.lock() = Some(registry);
     }
 
     /// Returns the last known task registry.
     pub(crate) fn registry(&self) -> Option<TaskRegistry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.registry.lock().clone()
     }
 
     /// Responds to a leader's request for the files that a task last ran with.

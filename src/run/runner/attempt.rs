@@ -4,9 +4,10 @@
 //! starts. The lease is checked after that, and again in the guardian immediately before the start. Files are written
 //! and hashed while the journal is being written.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
@@ -148,7 +149,7 @@ impl<'a> Attempt<'a> {
         if let Some(changes) = run.resources.take(start.kind, &result.outcome, run.mask()) {
             runner.authority.delegated_leases.report_changes(start.run, changes).await;
         }
-        let exit_code = run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let exit_code = run.exit_code.into_inner();
         AttemptResult { exit_code, failed_services: run.failed_services.into_inner(), ..result }
     }
 

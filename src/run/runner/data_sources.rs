@@ -1,8 +1,8 @@
 //! Detects whether a run's module has a data source that queries a server.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::runtime::spawn_blocking;
 use quorate_core::revision::RevisionId;
 use quorate_core::task::TaskName;
@@ -41,6 +41,6 @@ impl DataSources {
     }
 
     fn cache(&self) -> MutexGuard<'_, ScanResults> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::definition::duration;
 use quorate_core::task::RunId;
@@ -38,18 +39,18 @@ struct StopRequest {
 
 impl Interruptions {
     pub(super) fn for_run(&self, run: RunId) -> Interruption {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(run).or_default().clone()
+        self.0.lock().entry(run).or_default().clone()
     }
 
     /// Removes the state of a finished attempt.
     pub fn remove(&self, run: RunId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
+        self.0.lock().remove(&run);
     }
 }
 
 impl Interruption {
-    fn stop_request(&self) -> std::sync::MutexGuard<'_, StopRequest> {
-        self.request.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stop_request(&self) -> parking_lot::MutexGuard<'_, StopRequest> {
+        self.request.lock()
     }
 
     /// Starts the timeout of an attempt.

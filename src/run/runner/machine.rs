@@ -8,9 +8,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::RwLock;
 use std::thread;
 
+use parking_lot::RwLock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::health::{KeyChecks, KeyUser};

@@ -93,7 +93,7 @@ impl<'a> ModuleRun<'a> {
             provider_check: tokio::sync::OnceCell::new(),
             is_state_checked: false.into(),
             was_apply_killed: false.into(),
-            effects: std::sync::Mutex::default(),
+            effects: parking_lot::Mutex::default(),
             record: StateRecord::new(run.start),
             state_warning: OnceLock::new(),
             blocking_lock: OnceLock::new(),

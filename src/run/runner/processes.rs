@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::{Lease, Now, RunSuccess};
 use quorate_core::definition::spec::Limits;
 use quorate_core::health::FailedRuns;
@@ -150,7 +151,7 @@ impl Processes {
 
     /// Returns the results of the attempts on each target.
     pub fn failed_runs(&self) -> MutexGuard<'_, FailedRuns> {
-        self.failed_runs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed_runs.lock()
     }
 
     /// Gives the guardian the message that reports this attempt's success if the agent dies, replacing that of an
@@ -197,7 +198,7 @@ impl Processes {
     }
 
     fn subscribers(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subscribers.lock()
     }
 }
 

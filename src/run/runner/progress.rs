@@ -1,10 +1,10 @@
 //! Follows Terraform's output: writes it to the log line by line, and reports the progress.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::definition::address::redact_credentials;
 use quorate_core::resource_changes::ResourceChange;
@@ -35,12 +35,12 @@ impl ProgressTable {
 
     /// Returns a task's progress, or `None` between steps.
     pub(crate) fn get(&self, task: &str) -> Option<RunProgress> {
-        self.tasks.lock().ok().and_then(|tasks| tasks.get(task).copied())
+        self.tasks.lock().get(task).copied()
     }
 
     /// Returns the progress of all tasks with an active step.
     pub fn all(&self) -> BTreeMap<TaskName, RunProgress> {
-        self.tasks.lock().map_or_default(|tasks| tasks.clone())
+        self.tasks.lock().clone()
     }
 
     /// Records the progress reported by an executor.
@@ -57,12 +57,10 @@ impl ProgressTable {
     }
 
     fn set(&self, task: &str, progress: Option<RunProgress>) {
-        if let Ok(mut tasks) = self.tasks.lock() {
-            match progress {
-                Some(progress) => tasks.insert(task.into(), progress),
-                None => tasks.remove(task),
-            };
-        }
+        match progress {
+            Some(progress) => self.tasks.lock().insert(task.into(), progress),
+            None => self.tasks.lock().remove(task),
+        };
         self.update_count.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,6 @@
 //! The changed resources of one attempt, until they are reported to the leader.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use quorate_core::resource_changes::{ResourceChange, ResourceChanges};
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::resource_changes::Collector;
@@ -15,18 +14,18 @@ pub(super) struct ChangedResources(Mutex<Option<Collector>>);
 impl ChangedResources {
     /// Calls `update` with the collector, creating it if needed.
     pub(super) fn with_collector(&self, update: impl FnOnce(&mut Collector)) {
-        update(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
+        update(self.0.lock().get_or_insert_default());
     }
 
     /// Returns the changes of the plan that the attempt has read as JSON, if any.
     pub(super) fn planned(&self) -> Option<Vec<ResourceChange>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?.planned()
+        self.0.lock().clone()?.planned()
     }
 
     /// Takes a finished attempt's changes, with secrets redacted from their addresses. Returns `None` if they are
     /// unknown.
     pub(super) fn take(&self, kind: RunKind, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
-        let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let collector = self.0.lock().take()?;
         let changes = match outcome {
             Outcome::Drifted(_) | Outcome::Planned(_) => collector.planned()?,
             _ if matches!(kind, RunKind::Apply | RunKind::FirstApply | RunKind::Destroy) => {

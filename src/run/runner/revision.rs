@@ -2,8 +2,9 @@
 //! modules and provider versions, and is stored before anything is planned.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::delegation::calls::{Call, Reply};
@@ -80,10 +81,6 @@ struct CapturedRevision {
     warnings: Vec<String>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RunRevisions {
     /// Creates a revision installer that reads from this agent's files, the leader and the replicated store.
     pub fn new(module_reader: Arc<LocalModuleReader>, leases: Arc<DelegatedLeases>, replica: Replica) -> Self {
@@ -141,31 +138,31 @@ impl RunRevision {
 
     /// Returns the revision ID, or `None` for a new revision whose modules and providers `init` has not resolved yet.
     pub(super) fn id(&self) -> Option<RevisionId> {
-        lock(&self.state).assignment.id()
+        self.state.lock().assignment.id()
     }
 
     /// Returns the run's role in a deployment, if any.
     pub(super) fn deployment_role(&self) -> Option<DeploymentRunKind> {
-        lock(&self.state).assignment.deployment_role
+        self.state.lock().assignment.deployment_role
     }
 
     /// Returns the module hash for the run's fingerprint, if known.
     pub(super) fn module_hash(&self) -> Option<[u8; 32]> {
-        lock(&self.state).assignment.module_hash()
+        self.state.lock().assignment.module_hash()
     }
 
     /// Installs the revision in the task directory and returns lines for the run log. On `None`, call [`Self::fetch`]
     /// and retry. Blocks on disk I/O.
     pub(super) fn install(&self, program: &TerraformCli) -> Result<Option<Vec<String>>, AttemptError> {
         let (assignment, content) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.assignment.clone(), state.content.clone())
         };
         let installation = self.installation(program);
         let draft = assignment.draft.map(|draft| ModuleSnapshot { is_validated: false, ..draft });
         let revision = draft.as_ref().or(assignment.stored.as_ref()).ok_or_else(decode_error)?;
         let local_digests = installation.local_code_digests(revision, self.guard_scope);
-        lock(&self.state).expected_code = ExpectedCode::AllCode(local_digests);
+        self.state.lock().expected_code = ExpectedCode::AllCode(local_digests);
         let install = || {
             if let Some((stored_revision, draft)) = assignment.stored.as_ref().zip(draft.as_ref()) {
                 installation.back_up_downloads(stored_revision, draft)?;
@@ -249,7 +246,7 @@ impl RunRevision {
     pub(super) async fn check_not_overwritten(self: &Arc<Self>, program: &TerraformCli) -> Result<(), AttemptError> {
         let this = self.clone();
         let program = program.clone();
-        let expected = lock(&self.state).expected_code.clone();
+        let expected = self.state.lock().expected_code.clone();
         let compare = move || match expected {
             ExpectedCode::AllCode(baseline) => this.installation(&program).is_overwritten(&baseline, this.guard_scope),
             ExpectedCode::Planned(baseline) => LinkedCodeSnapshot::read(&this.installation(&program), this.guard_scope)
@@ -270,7 +267,7 @@ impl RunRevision {
         self: &Arc<Self>,
         program: &TerraformCli,
     ) -> Result<Arc<LinkedCodeSnapshot>, AttemptError> {
-        if let ExpectedCode::Planned(code) = &lock(&self.state).expected_code {
+        if let ExpectedCode::Planned(code) = &self.state.lock().expected_code {
             return Ok(code.clone());
         }
         let this = self.clone();
@@ -279,33 +276,33 @@ impl RunRevision {
             blocking(move || LinkedCodeSnapshot::read(&this.installation(&program_copy), this.guard_scope)).await?,
         );
         self.check_not_overwritten(program).await?;
-        lock(&self.state).expected_code = ExpectedCode::Planned(code.clone());
+        self.state.lock().expected_code = ExpectedCode::Planned(code.clone());
         Ok(code)
     }
 
     /// Starts treating file changes in the module source directories as possible output of this run.
     pub(super) async fn begin_writing(self: &Arc<Self>, program: &TerraformCli) -> Result<(), AttemptError> {
-        if lock(&self.state).write_guards.is_none() {
+        if self.state.lock().write_guards.is_none() {
             let sources = self.module_reader.sources.clone();
             let begin = move |it: &ModuleLayout| {
                 it.linked_directories().iter().filter_map(|it| sources.begin_writing(it)).collect()
             };
             let write_guards = self.with_placement(program, begin).await?;
-            lock(&self.state).write_guards = Some(write_guards);
+            self.state.lock().write_guards = Some(write_guards);
         }
         Ok(())
     }
 
     /// Stops attributing file changes to this run, once all of its processes have exited.
     pub(super) async fn end_writing(&self) {
-        let write_guards = lock(&self.state).write_guards.take();
+        let write_guards = self.state.lock().write_guards.take();
         drop(runtime::spawn_blocking(move || drop(write_guards)).await);
     }
 
     /// Fetches and caches the revision's files from the leader.
     pub(super) async fn fetch(&self) -> Result<(), AttemptError> {
         let content = fetch(&self.leases, self.run, self.id().ok_or_else(decode_error)?).await?;
-        lock(&self.state).content = Some(Arc::new(content));
+        self.state.lock().content = Some(Arc::new(content));
         Ok(())
     }
 
@@ -316,14 +313,14 @@ impl RunRevision {
 
     /// Records that `init` is running, so the directory must be verified again.
     pub(super) fn record_init(&self) {
-        lock(&self.state).needs_verification = true;
+        self.state.lock().needs_verification = true;
     }
 
     /// After `init` and `validate`, verifies that the directory matches the stored revision. For a new revision,
     /// instead stores it with the resolved modules and provider versions, and returns lines for the run log.
     pub(super) async fn verify_or_store(self: &Arc<Self>, program: TerraformCli) -> Result<Vec<String>, AttemptError> {
         let (assignment, content) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if !std::mem::take(&mut state.needs_verification) && state.assignment.draft.is_none() {
                 return Ok(Vec::new());
             }
@@ -348,7 +345,7 @@ impl RunRevision {
         }
         let (id, cause) = (revision.id(), revision.origin.cause.as_str());
         let line = if base == Some(id) { format!("revision {id}") } else { format!("revision {id} (new: {cause})") };
-        lock(&self.state).assignment.complete(revision);
+        self.state.lock().assignment.complete(revision);
         for warning in &mut warnings {
             warn!(task = self.spec.name.as_str(), "{warning}");
             warning.insert_str(0, "warning: ");

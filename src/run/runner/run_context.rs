@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::{clock, runtime, script};
 use quorate_core::definition::FailedServices;
 use quorate_core::state::Token;
@@ -170,7 +171,7 @@ impl RunContext<'_> {
         self.was_killed.store(false, Ordering::Relaxed);
         self.interruption.check()?;
         let result = self.spawn_and_wait(spawn, output_kind, on_output).await;
-        *self.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = match &result {
+        *self.exit_code.lock() = match &result {
             Ok(ProcessResult { cause: ExitCause::Natural, exit: Exit::Code(code), .. }) => Some(*code),
             // A process that was stopped has no exit code, unless it is 0.
             Ok(ProcessResult { exit: Exit::Code(0), .. }) => Some(0),

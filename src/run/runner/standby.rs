@@ -9,9 +9,10 @@ mod preparation;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::runtime;
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::definition::address::redact_credentials;
@@ -63,7 +64,7 @@ impl PreparedTasks {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskName, Arc<PreparedRevision>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Executes the steps that [`quorate_terraform::Run`] selects, from `init` to the handlers.
 
-use std::sync::PoisonError;
-
 use quorate_core::attempt::{self, PlanSource, SavedPlan};
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::plan::actions::Invocation;
@@ -246,7 +244,7 @@ impl Steps<'_> {
             }
             if !steps.plan().is_some_and(|plan| plan.has_changes) {
                 run.log_message(&format!("skipping {name}, which was removed from the module"));
-                *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
+                *run.exit_code.lock() = Some(0);
             }
             // Destroyed resources are missing from every plan, so they get a pass of their own.
             let mut skipped = action;

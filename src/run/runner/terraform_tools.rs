@@ -2,8 +2,9 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_core::attempt::SavedPlans;
 use quorate_terraform::binary::{self, BinaryError, Kind};
 use tokio::sync::{Mutex, OnceCell};
@@ -51,12 +52,12 @@ impl TerraformTools {
 
     /// Returns the Terraform driver's settings, with the providers that reloads have added.
     pub fn settings(&self) -> Arc<quorate_terraform::Settings> {
-        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.settings.read().clone()
     }
 
     /// Replaces the settings after a reload.
     pub fn set_settings(&self, settings: quorate_terraform::Settings) {
-        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = settings.into();
+        *self.settings.write() = settings.into();
     }
 
     /// Returns the binary if it has already been located.

@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::runtime;
 use quorate_core::plan::filter::PlanFilter;
 use quorate_core::state::CONTENT_MAX;
@@ -78,7 +79,7 @@ impl WorkingDir<'_> {
 
     /// Returns what the latest apply process reported.
     pub(super) fn effects(&self) -> MutexGuard<'_, ApplyEffects> {
-        self.effects.lock().unwrap_or_else(PoisonError::into_inner)
+        self.effects.lock()
     }
 
     /// Creates the state machine that selects the steps. With `uses_copy`, they use a local copy of the state.

@@ -1,9 +1,9 @@
 //! The client and leader sides of multipart transfers (`state::parts`) for large states and plans.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::runtime::spawn_blocking;
 use quorate_core::records::STAGED;
@@ -138,8 +138,7 @@ impl<R: Registers> PartStore<'_, R> {
         let entries = entries.map_err(|error| StateResponse::Broken(error.to_string()))?;
         let mut staged_parts: Vec<PartSet> = entries.iter().filter_map(|(_, value)| STAGED.decode(value)).collect();
         {
-            let (mut first_seen, now) =
-                (self.staging.first_seen.lock().unwrap_or_else(PoisonError::into_inner), clock::now().mono);
+            let (mut first_seen, now) = (self.staging.first_seen.lock(), clock::now().mono);
             first_seen.retain(|id, _| staged_parts.iter().any(|parts| parts.id == *id));
             staged_parts
                 .retain(|parts| now.saturating_sub(*first_seen.entry(parts.id).or_insert(now)) >= STAGED_TIMEOUT);

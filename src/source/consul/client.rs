@@ -2,10 +2,11 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use quorate_base::http_client::with_default_scheme;
 use quorate_base::secret::without_credentials;
@@ -214,18 +215,15 @@ impl Client {
 
     /// Whether Consul recently reported that ACLs are disabled.
     pub(super) fn acls_disabled(&self) -> bool {
-        self.acls_disabled_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|reported_at| reported_at.elapsed() < ACLS_DISABLED_TTL)
+        self.acls_disabled_at.lock().is_some_and(|reported_at| reported_at.elapsed() < ACLS_DISABLED_TTL)
     }
 
     pub(super) fn record_acls_disabled(&self) {
-        *self.acls_disabled_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.acls_disabled_at.lock() = Some(Instant::now());
     }
 
     fn clear_acl_cache(&self) {
-        *self.acls_disabled_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.acls_disabled_at.lock() = None;
     }
 
     /// Returns the error for missing token permissions.

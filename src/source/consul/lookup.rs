@@ -4,9 +4,10 @@
 //! service that has a match is read again with each filter.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::{ConsulQuery, RegexpQuery, ServiceQuery};
@@ -211,8 +212,7 @@ impl Search<'_> {
             return Err(error.clone());
         }
         let turns = &self.lookups.turns;
-        let turn =
-            Arc::clone(turns.lock().unwrap_or_else(PoisonError::into_inner).entry(datacenter.clone()).or_default());
+        let turn = Arc::clone(turns.lock().entry(datacenter.clone()).or_default());
         let exchange = async {
             let guard = turn.lock_owned().await;
             let task = runtime::spawn(async move {

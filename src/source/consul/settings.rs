@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::credential::Credential;
 use quorate_base::secret::{SecretString, without_credentials};
 
@@ -86,12 +87,12 @@ pub struct LeasedCredentials(Arc<Mutex<Option<Credentials>>>);
 impl LeasedCredentials {
     /// Returns the leased credentials, or `None` if the configured credentials have no lease.
     pub fn get(&self) -> Option<Credentials> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Sets the credentials for all subsequent requests.
     pub fn set(&self, credentials: Credentials) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(credentials);
+        *self.0.lock() = Some(credentials);
     }
 }
 

@@ -1,9 +1,10 @@
 //! The watch driver: a single task that sends the watches' requests and reports the results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
 use quorate_core::definition::{Data, ResponseInfo};
@@ -125,7 +126,7 @@ impl Watcher {
 
     /// The state of the watches.
     pub fn health(&self) -> Health {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.health.lock().clone()
     }
 
     /// Returns the client, for one-off requests.
@@ -261,7 +262,7 @@ impl Driver {
         // Update the health first, because the receiver of an error reads it.
         let changed =
             self.watches.take_faults_changed().then(|| (self.watches.faults(), self.watches.skipped_services()));
-        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = self.health.lock();
         health.waiting = self.watches.waiting();
         if let Some(changed) = changed {
             (health.faults, health.skipped) = changed;

@@ -9,11 +9,12 @@ mod budget;
 mod health;
 mod shared_checks;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use tokio::task::JoinHandle;
@@ -204,7 +205,7 @@ impl Reader {
     }
 
     fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.health.lock()
     }
 
     fn now(&self) -> Duration {

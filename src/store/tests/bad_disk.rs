@@ -1,8 +1,9 @@
 //! Disks that fail, fill up and lose power.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use redb::BackendError;
 
 use super::*;
@@ -38,7 +39,7 @@ impl StorageBackend for Bad {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        self.disk.log.lock().unwrap().push(Step::SetLen(length));
+        self.disk.log.lock().push(Step::SetLen(length));
         self.inner.set_len(length)
     }
 
@@ -54,7 +55,7 @@ impl StorageBackend for Bad {
         if self.disk.full.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error()).into());
         }
-        self.disk.log.lock().unwrap().push(Step::Write(offset, data.to_vec()));
+        self.disk.log.lock().push(Step::Write(offset, data.to_vec()));
         self.inner.write(offset, data)
     }
 
@@ -143,12 +144,12 @@ fn a_crash_at_any_write_leaves_the_state_before_or_after() {
     let (mut store, disk) = open_bad(directory.path());
     let image = fs::read(directory.path().join(FILE)).unwrap();
     let before = applied(&everything());
-    disk.log.lock().unwrap().clear();
+    disk.log.lock().clear();
     let next = [promise(9), register("voters", 9, Some(&[1; 9_000])), register("run/x", 9, Some(b"x"))];
     let acknowledged = fs::read(directory.path().join(commit_count::FILE)).unwrap();
     store.commit(&next).unwrap();
     let acknowledged_next = fs::read(directory.path().join(commit_count::FILE)).unwrap();
-    let steps = disk.log.lock().unwrap().clone();
+    let steps = disk.log.lock().clone();
     let mut after = before.clone();
     for change in next {
         change.apply(&mut after);

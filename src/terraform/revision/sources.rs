@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FileHashes, Package, RevisionContent};
@@ -34,7 +35,7 @@ impl VariableFiles {
 
     /// Adds these files.
     pub fn add(&self, paths: &[PathBuf]) {
-        lock(&self.0).extend(paths.iter().cloned());
+        self.0.lock().extend(paths.iter().cloned());
     }
 }
 
@@ -98,7 +99,7 @@ impl LocalModules {
     pub fn matches(&self, path: &str, package: &Package) -> bool {
         let legacy = || {
             let cached = self.cache_entry(path);
-            let mut cached = lock(&cached);
+            let mut cached = cached.lock();
             cached.legacy_digest = cached.legacy_digest.or_else(|| files::legacy_digest(&self.open(path).ok()?).ok());
             cached.legacy_digest
         };
@@ -139,8 +140,8 @@ impl LocalModules {
         let Ok((tree, entries)) = self.open(path).and_then(|tree| tree.list(false).map(|all| (tree, all))) else {
             return Vec::new();
         };
-        let mut files = Files::read(&tree, entries, &inodes(lock(&self.variable_files.0).iter()));
-        lock(&self.cache_entry(path)).generated_files.clone().observe(&mut files);
+        let mut files = Files::read(&tree, entries, &inodes(self.variable_files.0.lock().iter()));
+        self.cache_entry(path).lock().generated_files.clone().observe(&mut files);
         match files.pack(&tree, RevisionContent::default().remaining_capacity()) {
             Ok(_) => files.secret_warnings(Path::new(path)),
             Err(error) => vec![not_stored_warning(path, &error)],
@@ -171,7 +172,7 @@ impl LocalModules {
         after_read: impl FnOnce(&mut GeneratedFiles, &Files),
     ) -> io::Result<(Tree, Files)> {
         let cached = self.cache_entry(path);
-        let mut cached = lock(&cached);
+        let mut cached = cached.lock();
         let previous = cached.generated_files.clone();
         before_read(&mut cached.generated_files);
         let tree = self.open(path)?;
@@ -186,7 +187,7 @@ impl LocalModules {
 
     /// Hashes a package's files, reusing the cached result if their metadata is unchanged.
     fn hash_files(&self, tree: &Tree, cached: &mut CachedPackage) -> io::Result<Files> {
-        let (entries, variable_file_count) = (tree.list(false)?, lock(&self.variable_files.0).len());
+        let (entries, variable_file_count) = (tree.list(false)?, self.variable_files.0.lock().len());
         if let Some((files, cached_count)) = &cached.files
             && *cached_count == variable_file_count
             && files.items.iter().map(|file| &file.entry).eq(&entries)
@@ -195,7 +196,7 @@ impl LocalModules {
         }
         let now = clock::wall().as_second();
         let is_cacheable = entries.iter().all(|entry| entry.stamp.1 + CACHE_AGE_MIN < now);
-        let variable_files = inodes(lock(&self.variable_files.0).iter());
+        let variable_files = inodes(self.variable_files.0.lock().iter());
         let files = Files::read(tree, entries, &variable_files);
         (cached.files, cached.legacy_digest) = (is_cacheable.then(|| (files.clone(), variable_file_count)), None);
         Ok(files)
@@ -212,7 +213,7 @@ impl LocalModules {
                 ..CachedPackage::default()
             }))
         };
-        lock(&self.cache).entry(path.to_owned()).or_insert_with(new_entry).clone()
+        self.cache.lock().entry(path.to_owned()).or_insert_with(new_entry).clone()
     }
 
     /// Persists the list of files that runs wrote into a package.
@@ -267,8 +268,4 @@ fn record_name(path: &str) -> String {
 
 pub(super) fn inodes<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Inode> {
     paths.filter_map(|path| rustix::fs::stat(path).ok()).map(|stat| (stat.st_dev, stat.st_ino)).collect()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::super::{Provider, Settings};
@@ -113,11 +112,11 @@ async fn a_value_used_twice_is_fetched_once() {
     let settings = with(&json!({"a": "{{ key \"fw/user\" }}", "b": "{{ key \"fw/user\" }}"}));
     let asked = Mutex::new(Vec::new());
     let fetch = async |lookup: Lookup| {
-        asked.lock().unwrap().push(lookup);
+        asked.lock().push(lookup);
         Ok(json!("x"))
     };
     render(&settings, &env(), false, fetch).await.unwrap();
-    assert_eq!(*asked.lock().unwrap(), [Lookup::Key("fw/user".to_owned())]);
+    assert_eq!(*asked.lock(), [Lookup::Key("fw/user".to_owned())]);
 }
 
 #[tokio::test]

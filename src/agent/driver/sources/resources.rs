@@ -4,9 +4,10 @@
 //! hold state.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_core::coordinator::NewQueries;
 use quorate_core::definition::Query;
@@ -33,7 +34,7 @@ impl std::fmt::Debug for ExistingStates {
 impl Resources for ExistingStates {
     fn could_be_removed<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let modules = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner).get(query).cloned();
+            let modules = self.new_queries.lock().get(query).cloned();
             let Some(modules) = &modules else { return true };
             for (task, dir) in modules {
                 if has_local_state(dir).await

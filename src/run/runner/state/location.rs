@@ -1,7 +1,5 @@
 //! Records the location and version of a run's Terraform state (docs/internals/protocol.md, W1).
 
-use std::sync::PoisonError;
-
 use quorate_base::runtime;
 use quorate_core::attempt;
 use quorate_core::state::StateFile;
@@ -75,7 +73,7 @@ impl StateLocation<'_> {
         if !self.is_tracked() || !workspace.record.current().is_located_at(&self.0.backend_access()) {
             return;
         }
-        let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
+        let exit_code = *run.exit_code.lock();
         let result = read.await;
         if result.is_ok() && !run.may_have_lost_changes() && !attempt::follows_open_attempt(run.start) {
             workspace.record.update(|record| record.usage.open_apply = None);
@@ -83,7 +81,7 @@ impl StateLocation<'_> {
         if let Err(error) = result.and(workspace.record.store(run).await) {
             debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the state version");
         }
-        *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = exit_code;
+        *run.exit_code.lock() = exit_code;
     }
 
     /// Reports the state's resources for the first-run check on other agents. `pulled` is a backend's state.

@@ -1,7 +1,7 @@
 //! Pushes a state that an apply could not save to a Terraform backend: at first from the apply's own run, and then from
 //! the runs that the leader starts for its hold. [`quorate_core::workspace::unsaved`] decides.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::runtime::spawn_blocking;
@@ -61,7 +61,7 @@ impl StatePush<'_> {
             origin.map_or_else(|| unsaved_file::remove_origin(&dir).map(|()| None), |origin| Ok(Some(origin)))
         };
         let Ok(mut origin) = blocking(read_origin).await else { return false };
-        let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
+        let exit_code = *run.exit_code.lock();
         let mut is_saved = false;
         // Decrypting takes an `init`, which is left to the leader's run.
         for delay in PUSH_DELAYS.into_iter().filter(|_| !StateFile::read(&content).is_encrypted()) {
@@ -80,7 +80,7 @@ impl StatePush<'_> {
             }
         }
         self.0.clean_up().await;
-        *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = exit_code;
+        *run.exit_code.lock() = exit_code;
         is_saved
     }
 

@@ -1,8 +1,8 @@
 //! A run's view of the cluster's record ([`quorate_core::workspace`]) of where a Terraform state is and who uses it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::task::StartAttempt;
 use quorate_core::workspace::Workspace;
 use quorate_core::workspace::usage::{Claim, StateUsage};
@@ -111,6 +111,6 @@ impl StateRecord {
     }
 
     fn lock(&self) -> MutexGuard<'_, Versions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

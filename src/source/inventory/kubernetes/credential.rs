@@ -1,9 +1,9 @@
 //! Runs a kubeconfig's credential plugin, and caches the credential until it expires or is rejected.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::clock;
 use quorate_base::tls::Pem;
 use quorate_core::time;
@@ -76,7 +76,7 @@ impl CredentialCache {
     }
 
     fn cached(&self) -> MutexGuard<'_, Option<(ExecPlugin, Credential)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

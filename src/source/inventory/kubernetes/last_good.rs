@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_base::credential::{LastGood, is_token};
 
 use super::access::ClientConfig;
@@ -29,7 +29,7 @@ pub(super) fn update(
     let selection =
         (settings.kubeconfig.clone(), settings.context.clone(), VARIABLES.map(|it| environment.variable(it)));
     let checked = result.clone().map_err(|failure| failure.to_string()).and_then(check);
-    let mut values = LAST_GOOD.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut values = LAST_GOOD.lock();
     let Some(last_good) = values.get_mut(&selection) else {
         values.extend(checked.map(|config| (selection, LastGood::new(config))));
         return result;

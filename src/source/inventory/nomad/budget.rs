@@ -4,8 +4,9 @@
 //! that it is still processing. The budget leaves room for other programs on the machine.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -51,7 +52,7 @@ impl ConnectionBudget {
     pub(super) fn for_address(address: &str) -> Arc<Self> {
         let url = parse_address(address).ok().filter(|_| unix_socket_path(address).is_none());
         let server = url.map_or_else(|| address.to_owned(), |url| url.origin().ascii_serialization());
-        let mut budgets = lock(&BUDGETS);
+        let mut budgets = BUDGETS.lock();
         budgets.retain(|_, budget| budget.strong_count() > 0);
         let budget = budgets.get(&server).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Self::new()));
         budgets.insert(server, Arc::downgrade(&budget));
@@ -82,12 +83,12 @@ impl<C: Clone> ConnectionBudget<C> {
             None => PooledConnection { opened_at: Instant::now(), tls: requirements.tls.clone(), client: open.await? },
         };
         let result = request(connection.client.clone()).await;
-        lock(&self.idle).push(connection);
+        self.idle.lock().push(connection);
         result
     }
 
     fn reuse_or_evict(&self, requirements: &Requirements) -> Option<PooledConnection<C>> {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if let Some(index) =
             idle.iter().rposition(|it| it.opened_at >= requirements.opened_since && it.tls == requirements.tls)
         {
@@ -110,17 +111,13 @@ impl<C: Clone> ConnectionBudget<C> {
     /// Serializes queries to a Nomad client, so that an unresponsive one gets one request, not one per inventory.
     pub(super) async fn lock_node(&self, node: &str) -> OwnedMutexGuard<BackoffUntil> {
         let node_lock = {
-            let mut nodes = lock(&self.node_locks);
+            let mut nodes = self.node_locks.lock();
             let now = Instant::now();
             nodes.retain(|_, it| Arc::strong_count(it) > 1 || it.try_lock().is_ok_and(|until| *until > Some(now)));
             Arc::clone(nodes.entry(node.to_owned()).or_default())
         };
         node_lock.lock_owned().await
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
