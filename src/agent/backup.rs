@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_base::runtime;
 use quorate_cluster::{Lease, View};
 use quorate_peer::gossip::command::ProposeError;
 use quorate_peer::replica::Replica;
@@ -98,9 +97,4 @@ impl Cluster {
 
 fn new_id() -> u64 {
     uuid::Uuid::new_v4().as_u64_pair().1
-}
-
-/// Runs file I/O or slow work on a blocking thread.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, BackupError> {
-    runtime::spawn_blocking(work).await.map_err(|_| BackupError::Interrupted)
 }

@@ -37,7 +37,7 @@ impl AutoReload {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let paths = self.paths.clone();
-            let Ok(current) = runtime::spawn_blocking(move || versions(&paths)).await else { return };
+            let current = runtime::spawn_blocking(move || versions(&paths)).await;
             if self.is_due(current) {
                 tracing::info!("configuration file changed");
                 if reload.send(()).await.is_err() {

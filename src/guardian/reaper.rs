@@ -67,7 +67,7 @@ pub(super) async fn write_records(mut records: watch::Receiver<Record>, file: Fi
         let (text, target) = (records.borrow_and_update().text(), Arc::clone(&file));
         let write_result = runtime::spawn_blocking(move || target.write_all_at(text.as_bytes(), 0)).await;
         let start_result = pipe.take().map_or(Ok(()), |pipe| start(pipe, &file));
-        if let Err(error) = write_result.unwrap_or(Ok(())).and(start_result)
+        if let Err(error) = write_result.and(start_result)
             && !std::mem::replace(&mut has_failed, true)
         {
             warn_unprotected(&error);

@@ -119,7 +119,7 @@ async fn transfer(
     });
     let receive_result = receive(&mut transfer, len, &chunks).await;
     drop(chunks);
-    let store_result = writer.await.map_err(|e| TransferError::Network(std::io::Error::other(e)))?;
+    let store_result = writer.await;
     receive_result?;
     store_result.map_err(TransferError::Store)
 }

@@ -192,14 +192,10 @@ impl Replica {
                 });
                 entries.collect::<io::Result<Vec<_>>>()
             };
-            let loaded = if is_small { Ok(read_all()) } else { runtime::spawn_blocking(read_all).await };
+            let loaded = if is_small { read_all() } else { runtime::spawn_blocking(read_all).await };
             match loaded {
-                Ok(Ok(loaded)) => return loaded,
-                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => last_error = error.to_string(),
-                Ok(Err(error)) => {
-                    last_error = error.to_string();
-                    break;
-                }
+                Ok(loaded) => return loaded,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => last_error = error.to_string(),
                 Err(error) => {
                     last_error = error.to_string();
                     break;

@@ -50,9 +50,7 @@ pub fn start(
                 let response = match codec::decode_frame::<Call>(&request.body) {
                     Ok(Call::LastRunFiles { task }) => {
                         let view = executor.leases.transport.views.borrow().clone();
-                        let response =
-                            runtime::spawn_blocking(move || module_reader.last_run_files(&task, &view)).await;
-                        response.unwrap_or_else(|error| Reply::Rejected(error.to_string()))
+                        runtime::spawn_blocking(move || module_reader.last_run_files(&task, &view)).await
                     }
                     Ok(
                         ref call @ (Call::ReadUnsavedState { ref task, .. }

@@ -295,7 +295,7 @@ impl<R: Registers> StateHandler<R> {
             [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();
         let work = move || decide(call, state_index, content, fence, last_applied, &leadership, now_ms());
-        if is_large { runtime::spawn_blocking(work).await.map_err(parts::shutdown_response) } else { Ok(work()) }
+        Ok(if is_large { runtime::spawn_blocking(work).await } else { work() })
     }
 
     async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {

@@ -102,7 +102,7 @@ impl Http {
             let probe = Probe::without_verification(host, *port)?;
             runtime::spawn_blocking(move || probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls))
         };
-        let problem = diagnosis.await.ok().flatten();
+        let problem = diagnosis.await;
         *last_diagnosis = Some((Instant::now(), problem));
         problem
     }
@@ -142,7 +142,7 @@ pub(super) async fn client(
         }
     };
     let client = runtime::spawn_blocking(move || RenewingClient::new(tls_client, expected_address, builder)).await;
-    let client = client.map_err(|error| HttpError::Settings(error.to_string()))?.map_err(|error| match error {
+    let client = client.map_err(|error| match error {
         SetupError::File(error) => HttpError::File(error),
         SetupError::Client(_) => HttpError::Settings(error.to_string()),
     })?;

@@ -57,14 +57,14 @@ impl Caches {
         let variable = env_var(env, TRUST_CACHE_VARIABLE).is_none().then_some((TRUST_CACHE_VARIABLE, "1"));
         let env = env.to_vec();
         let open_cache = move || cache_directory(&env).map(|path| (File::open(&path).ok(), path));
-        let (directory, path) = runtime::spawn_blocking(open_cache).await.ok()??;
+        let (directory, path) = runtime::spawn_blocking(open_cache).await?;
         let queue = Arc::clone(self.0.lock().entry(path.clone()).or_default());
         let queue = queue.lock_owned().await;
         while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let cache = path.clone();
-        let packages = runtime::spawn_blocking(move || packages(&cache).ok()).await.ok().flatten();
+        let packages = runtime::spawn_blocking(move || packages(&cache).ok()).await;
         Some(CacheLock { _directory: directory, _queue: queue, path, packages, variable })
     }
 }

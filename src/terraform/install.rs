@@ -131,8 +131,7 @@ async fn install_with_verifier(
         });
     }
     let install_dir = install_dir.to_owned();
-    let join_result = runtime::spawn_blocking(move || unpack(&url, archive, &install_dir)).await;
-    join_result.map_err(|error| InstallError::Content { url: name, reason: error.to_string() })?
+    runtime::spawn_blocking(move || unpack(&url, archive, &install_dir)).await
 }
 
 /// Tries both signature files. For releases before April 2021, the current key's signature is only in the file named
@@ -206,7 +205,7 @@ async fn needs_tls(error: &reqwest::Error) -> bool {
     let url = error.url().filter(|url| is_likely && url.scheme() == "http" && http_client::proxy_hint(url).is_empty());
     let probe = url.and_then(|url| tls::Probe::without_verification(url.host_str()?, url.port_or_known_default()?));
     let Some(probe) = probe else { return false };
-    runtime::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)
+    runtime::spawn_blocking(move || probe.speaks_tls()).await
 }
 
 #[derive(Deserialize)]

@@ -169,9 +169,7 @@ where
         let result = match &lookup {
             Lookup::File(path) => {
                 let path = path.clone();
-                let read = async { runtime::spawn_blocking(move || read_file(&path)).await };
-                let read = tokio::time::timeout(timeout, read).await;
-                read.map(|read| read.unwrap_or_else(|error| Err(format!("cannot be read: {error}"))))
+                tokio::time::timeout(timeout, runtime::spawn_blocking(move || read_file(&path))).await
             }
             Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
                 tokio::time::timeout(timeout, fetch(lookup.clone())).await.map(|result| result.map_err(|error| error.0))

@@ -20,7 +20,7 @@ use quorate_store::snapshot::{Header, Item, Reader};
 use tokio::sync::Mutex;
 use tracing::{debug, info, warn};
 
-use super::{BackupError, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, blocking, new_id};
+use super::{BackupError, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, new_id};
 
 /// Maximum number of entries per write. A later leader replicates them again as one batch, which must fit a small
 /// message.
@@ -192,7 +192,7 @@ impl Restores {
         if let Some((header, mut selection)) = staging.source.take() {
             let at_rest = self.cluster.replica.at_rest().clone();
             let (entries, selection) =
-                blocking(move || (select_entries(registers, &mut selection, &at_rest), selection)).await?;
+                runtime::spawn_blocking(move || (select_entries(registers, &mut selection, &at_rest), selection)).await;
             self.stage(staging, entries?).await?;
             staging.source = Some((header, selection));
         }

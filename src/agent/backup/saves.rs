@@ -12,7 +12,7 @@ use quorate_cluster::leadership::registers::has_cluster_data;
 use quorate_peer::gossip::command::RegisterSnapshot;
 use quorate_store::snapshot::{Origin, Source, Writer};
 
-use super::{BackupError, CHUNK_SIZE, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, blocking, new_id};
+use super::{BackupError, CHUNK_SIZE, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, new_id};
 
 /// Maximum number of concurrent snapshots. Each has a copy of all small values in memory.
 const SAVES_MAX: usize = 8;
@@ -58,11 +58,11 @@ impl Saves {
         let (cluster_name, agent) = (view.name.clone(), view.observer.clone());
         let origin = Origin { cluster_name, cluster, epoch: view.epoch, agent, source };
         let registers = registers.into_iter().map(|(key, version, value, _)| (key, (version, Some(value))));
-        let writer = blocking(move || {
+        let writer = runtime::spawn_blocking(move || {
             let registers = registers.collect_map();
             (is_current || has_cluster_data(&registers)).then(|| Writer::new(origin, registers, &files))
         });
-        let writer = writer.await?.ok_or_else(|| {
+        let writer = writer.await.ok_or_else(|| {
             let advice = view.no_data_advice.as_deref().unwrap_or("this agent has no data yet");
             BackupError::Conflict(format!(
                 "{advice}. Save the snapshot on a surviving agent, with -data-dir DIR if it is stopped"
@@ -79,7 +79,7 @@ impl Saves {
     pub async fn read(&self, id: u64) -> Result<Vec<u8>, BackupError> {
         let writer = self.lock_active().get_mut(&id).and_then(|save| save.writer.take());
         let mut writer = writer.ok_or(BackupError::Interrupted)?;
-        let (chunk, writer) = blocking(move || (writer.next_chunk(CHUNK_SIZE), writer)).await?;
+        let (chunk, writer) = runtime::spawn_blocking(move || (writer.next_chunk(CHUNK_SIZE), writer)).await;
         let chunk = chunk.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         if let Some(save) = self.lock_active().get_mut(&id) {
             *save = Save { writer: Some(writer), last_used_at: clock::now().mono };
@@ -90,7 +90,7 @@ impl Saves {
     /// Closes a snapshot download session and frees its resources.
     pub async fn end(&self, id: u64) {
         let save = self.lock_active().remove(&id);
-        drop(blocking(move || drop(save)).await);
+        runtime::spawn_blocking(move || drop(save)).await;
     }
 
     async fn end_when_idle(self: Arc<Self>, id: u64) {

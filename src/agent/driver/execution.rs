@@ -275,8 +275,8 @@ impl Execution {
     /// left.
     pub(super) async fn kill_orphans(&mut self) -> bool {
         let guardian = self.runner.processes.guardian.clone();
-        let sweep_result = runtime::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
-        let sweep_result = sweep_result.await.unwrap_or_else(|error| Err(error.to_string()));
+        let sweep_result =
+            runtime::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string())).await;
         match &sweep_result {
             Ok(0) => {}
             Ok(killed) => warn!(killed, "terminated the lost guardian's runs"),

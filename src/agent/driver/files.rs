@@ -91,7 +91,6 @@ impl Files {
         async move {
             let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
             let loaded = runtime::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())?;
-            let loaded = loaded.map_err(|error| error.to_string())?;
             task_registry.set_local_specs(loaded.tasks.clone());
             Ok((
                 loaded,

@@ -229,7 +229,7 @@ impl Links {
 async fn kill_orphaned_runs(settings: &Settings) -> Result<(), StartError> {
     let data_dir = settings.storage.data_dir.clone();
     let kill_result = runtime::spawn_blocking(move || quorate_guardian::kill_leftovers(&data_dir)).await;
-    let killed = kill_result.map_err(std::io::Error::other).flatten().map_err(StartError::OrphanedRuns)?;
+    let killed = kill_result.map_err(StartError::OrphanedRuns)?;
     if killed > 0 {
         warn!(killed, "killed orphaned run processes left by the previous agent in this data directory");
     }

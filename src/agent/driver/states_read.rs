@@ -28,7 +28,7 @@ pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<Tas
         };
         let has_resources = match response {
             StateResponse::Content { content, .. } => {
-                runtime::spawn_blocking(move || StateFile::read(&content).has_managed_resources()).await.unwrap_or(true)
+                runtime::spawn_blocking(move || StateFile::read(&content).has_managed_resources()).await
             }
             response => response != StateResponse::Nothing,
         };

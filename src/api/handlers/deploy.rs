@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_agent::handle::{AgentRequestError, ApiResponse, Request, RunMode, TaskToCheck};
+use quorate_agent::handle::{ApiResponse, Request, RunMode, TaskToCheck};
 use quorate_base::runtime;
 use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use quorate_core::definition::TaskSpec;
@@ -61,7 +61,7 @@ pub(crate) async fn deploy(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     let parse_body = move || {
         body_or_default(&bytes).map_err(|error| ApiError::invalid(format!("request body has an error: {error}")))
     };
-    let DeployRequest { task, module, message, commit, batch } = blocking(parse_body).await?;
+    let DeployRequest { task, module, message, commit, batch } = runtime::spawn_blocking(parse_body).await?;
     let uploaded_digest = task.as_ref().map(|task| code_digest(task, module.as_ref()));
     let source = parse_source(context, call, task, module).await?;
     if batch.is_some()
@@ -293,16 +293,11 @@ async fn parse_source(
         )));
     }
     rollout::authorize_references(context, call, &spec)?;
-    blocking(move || {
+    runtime::spawn_blocking(move || {
         let module = module.map(|module| decode_module(&spec, module).map(Arc::new)).transpose()?;
         Ok(Source::Uploaded { spec: Box::new(spec), module })
     })
     .await
-}
-
-/// Runs `work` on the blocking pool, so that a large module does not stall other requests.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ApiResult<T> + Send + 'static) -> ApiResult<T> {
-    runtime::spawn_blocking(work).await.map_err(|_| AgentRequestError::Stopping)?
 }
 
 /// Decodes an uploaded module. The planning run verifies the files against their hash.

@@ -37,7 +37,7 @@ pub(super) async fn diff_modules(handle: &Handle, from: &Arc<TaskRevision>, to: 
     };
     let task = to.spec.name.clone();
     match tokio::try_join!(read_module(from), read_module(to)) {
-        Ok((from, to)) => runtime::spawn_blocking(move || diff_contents(&task, &from, &to)).await.unwrap_or_default(),
+        Ok((from, to)) => runtime::spawn_blocking(move || diff_contents(&task, &from, &to)).await,
         Err(error) => vec![FileDiff { file: "module".to_owned(), lines: vec![format!("(not compared: {error})")] }],
     }
 }

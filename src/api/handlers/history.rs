@@ -90,7 +90,7 @@ async fn sensitive_variables(handle: &Handle, revision: &Arc<TaskRevision>) -> O
     if revision.spec.module().is_some() {
         let mut content = handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await.ok()?;
         let archive = content.packages.remove(revision.spec.name.as_str())?;
-        names.extend(runtime::spawn_blocking(move || packed_variables(&archive)).await.ok()??);
+        names.extend(runtime::spawn_blocking(move || packed_variables(&archive)).await?);
     }
     Some(names)
 }

@@ -37,7 +37,7 @@ pub(crate) async fn respond(handle: &Handle, call: &Call<'_>) -> ApiResult {
 async fn check_locally(handle: &Handle, ProgramQuery { task, argv }: &ProgramQuery) -> Option<Vec<String>> {
     let task = TaskToCheck::Program(TaskSpec::new(task.as_str(), Work::Command { argv: argv.clone() }).into());
     let task_objects = handle.task_objects.clone();
-    tokio::time::timeout(DISK_TIMEOUT, runtime::spawn_blocking(move || task_objects.check(&task))).await.ok()?.ok()
+    tokio::time::timeout(DISK_TIMEOUT, runtime::spawn_blocking(move || task_objects.check(&task))).await.ok()
 }
 
 /// Adds warnings that list the live agents that may run a task and are missing its program.

@@ -1,6 +1,6 @@
 //! Compares the module of a deployment with the one that was rolled back. The coordinator cannot unpack modules.
 
-use quorate_agent::handle::{AgentRequestError, Message};
+use quorate_agent::handle::Message;
 use quorate_base::runtime;
 use quorate_core::registry::Source;
 use quorate_core::revision::RevisionId;
@@ -22,6 +22,6 @@ pub(super) async fn find_matching_revision(
     let (key, uploaded_module) = (spec.name.to_string(), uploaded_module.clone());
     let compare =
         move || have_same_code(stored_content.packages.get(&key)?, uploaded_module.content.packages.get(&key)?).ok();
-    let is_same = runtime::spawn_blocking(compare).await.map_err(|_| AgentRequestError::Stopping)?;
+    let is_same = runtime::spawn_blocking(compare).await;
     Ok(revision.id().filter(|_| is_same == Some(true)))
 }

@@ -66,7 +66,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
         let _permit = permit;
         StateFile::read(&content).listing().map(|state| body(&state, &options, request_id))
     });
-    let listing = listing_task.await.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let listing = listing_task.await;
     let body =
         listing.map_err(|error| ApiError::conflict(format!("the state of '{task}' cannot be listed: {error}")))?;
     Ok(json(StatusCode::OK, &body))

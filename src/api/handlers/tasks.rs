@@ -1,7 +1,7 @@
 //! `POST /v1/tasks`, and `GET` and `DELETE` of task definitions.
 
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{AgentRequestError, ApiResponse, Plan, Request, RunMode, TaskToCheck};
+use quorate_agent::handle::{ApiResponse, Plan, Request, RunMode, TaskToCheck};
 use quorate_base::runtime;
 use quorate_core::access::{RequiredPermission, Role, Scope};
 use quorate_core::definition::TaskSpec;
@@ -76,8 +76,7 @@ pub(super) fn failed_service_warnings(context: &LeaderContext<'_>, task: &str) -
 /// Returns the leader's warnings about a task, and which agents are missing the program of a submitted command.
 pub(super) async fn check(context: &LeaderContext<'_>, task: TaskToCheck) -> ApiResult<Vec<String>> {
     let task_objects = context.handle.task_objects.clone();
-    let check = runtime::spawn_blocking(move || (task_objects.check(&task), task));
-    let (mut warnings, task) = check.await.map_err(|_| AgentRequestError::Stopping)?;
+    let (mut warnings, task) = runtime::spawn_blocking(move || (task_objects.check(&task), task)).await;
     if let TaskToCheck::Sent(spec) = &task {
         super::programs::add_warnings(context, spec, &mut warnings).await;
     }
@@ -101,7 +100,7 @@ pub(super) async fn parse_task_request(context: &LeaderContext<'_>, bytes: Vec<u
             .map_err(|text| ApiError::invalid(format!("error with task configuration: {text}")))?;
         ApiResult::Ok((body, spec))
     });
-    parse_job.await.map_err(|_| AgentRequestError::Stopping)?
+    parse_job.await
 }
 
 /// Removes what CTS's clients send for a value that is not set: `null` for a map of metadata or one of its values, and

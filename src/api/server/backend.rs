@@ -232,9 +232,6 @@ enum RequestError {
     Method(Method),
     #[error(transparent)]
     Body(#[from] body::BodyError),
-    /// The agent is stopping.
-    #[error(transparent)]
-    HashInterrupted(#[from] tokio::task::JoinError),
     #[error("the body does not match its Content-MD5")]
     ChecksumMismatch,
 }
@@ -244,7 +241,6 @@ impl RequestError {
         match self {
             Self::Method(_) => StatusCode::METHOD_NOT_ALLOWED,
             Self::Body(error) => error.status(),
-            Self::HashInterrupted(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::ChecksumMismatch => StatusCode::BAD_REQUEST,
         }
     }
@@ -267,7 +263,7 @@ async fn parse_request(request: &HttpRequest, mut payload: web::Payload) -> Resu
     }
     let body = body?;
     // Hashing a large state is slow and must not block other runs.
-    let (md5, body) = runtime::spawn_blocking(move || (content_md5(&body), body)).await?;
+    let (md5, body) = runtime::spawn_blocking(move || (content_md5(&body), body)).await;
     if request
         .headers()
         .get(CONTENT_MD5)

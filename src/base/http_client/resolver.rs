@@ -91,7 +91,7 @@ pub(super) async fn lookup(host: String) -> io::Result<Vec<SocketAddr>> {
         }
         result
     });
-    Ok(lookup.await??.collect())
+    Ok(lookup.await?.collect())
 }
 
 /// Moves a server's silent addresses to the end. They are tested once, and again after a [`PendingRequest`] was lost.

@@ -21,7 +21,7 @@ pub(super) async fn run(
     let Err(error) = execute(argv, environment, notification).await else { return Ok(()) };
     let (argv, path) = (argv.to_vec(), environment.iter().rfind(|(name, _)| name == "PATH").cloned());
     let has_crlf = runtime::spawn_blocking(move || script::has_crlf(&argv, &path.unwrap_or_default().1)).await;
-    Err(if has_crlf.unwrap_or(false) { format!("{error} ({})", script::CRLF_ADVICE) } else { error })
+    Err(if has_crlf { format!("{error} ({})", script::CRLF_ADVICE) } else { error })
 }
 
 async fn execute(

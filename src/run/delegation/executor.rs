@@ -123,7 +123,7 @@ impl Executor {
         let spec = Arc::make_mut(&mut start.spec);
         apply_agent_overrides(spec, local_spec, &start.executor_options.overrides);
         let Some(leader_path) = module_directory(spec).map(PathBuf::from) else { return };
-        if runtime::spawn_blocking(move || leader_path.exists()).await.is_ok_and(|exists| !exists) {
+        if !runtime::spawn_blocking(move || leader_path.exists()).await {
             localize_module(spec, local_spec);
         }
     }

@@ -74,6 +74,6 @@ pub(super) async fn respond(call: Call, dirs: Vec<PathBuf>) -> Reply {
         let chunk = unsaved_file::read_range(dir, offset, CHUNK_SIZE).ok()?;
         Some(Reply::UnsavedState { origin: serde_json::to_vec(&origin).ok()?, chunk })
     };
-    let reply = runtime::spawn_blocking(respond).await.unwrap_or_default();
+    let reply = runtime::spawn_blocking(respond).await;
     reply.unwrap_or_else(|| Reply::Rejected("this agent has no unsaved state of that run".to_owned()))
 }

@@ -66,7 +66,7 @@ impl RevisionFileLoader {
         let key = REVISION_CONTENT.register.key(&layer.key);
         for _ in 0..READ_ATTEMPTS {
             let bytes = self.replica.get(&key).await.map_err(ContentError::Unreadable)?;
-            if let Ok(Some(content)) = runtime::spawn_blocking(move || REVISION_CONTENT.decode(&bytes?)).await {
+            if let Some(content) = runtime::spawn_blocking(move || REVISION_CONTENT.decode(&bytes?)).await {
                 return Ok(content);
             }
             tokio::time::sleep(READ_RETRY_DELAY).await;
@@ -97,6 +97,6 @@ impl RevisionFileLoader {
             debug!(task = spec.name.as_str(), %agent, "task directory is empty on the agent that last ran the task");
         }
         let module_reader = self.module_reader.clone();
-        Ok(runtime::spawn_blocking(move || module_reader.last_used(&spec, &view)).await.unwrap_or_default())
+        Ok(runtime::spawn_blocking(move || module_reader.last_used(&spec, &view)).await)
     }
 }

@@ -91,7 +91,7 @@ impl LocalModuleReader {
             }
             requests.into_iter().map(|it| it.spec.name).zip(scans).collect_map()
         };
-        runtime::spawn_blocking(read).await.unwrap_or_default()
+        runtime::spawn_blocking(read).await
     }
 
     /// Reads the module for a run. A very recent edit may be the first file of a commit that is still being copied, so
@@ -111,7 +111,7 @@ impl LocalModuleReader {
             let sources = self.sources.clone();
             let paths = scan.paths.clone();
             let age = move || paths.values().filter_map(|path| sources.unchanged_for(path)).min();
-            let age = runtime::spawn_blocking(age).await.ok()?.unwrap_or_default();
+            let age = runtime::spawn_blocking(age).await.unwrap_or_default();
             let Some(remaining) = QUIET_PERIOD.checked_sub(age) else { return Some(scan) };
             tokio::time::sleep(remaining).await;
             previous_digests = scan.digests;

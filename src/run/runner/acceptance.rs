@@ -31,9 +31,6 @@ pub enum AcceptError {
     /// The check timed out.
     #[error("its disk or Vault did not respond within {} seconds", TIMEOUT.as_secs())]
     TimedOut,
-    /// The check panicked or was canceled.
-    #[error(transparent)]
-    Aborted(#[from] tokio::task::JoinError),
 }
 
 impl Runner {
@@ -45,7 +42,7 @@ impl Runner {
         let runner = self.clone();
         let spec = start.spec.clone();
         let check = async {
-            runtime::spawn_blocking(move || runner.check_machine(&spec)).await??;
+            runtime::spawn_blocking(move || runner.check_machine(&spec)).await?;
             // Checking Vault costs requests, so only do it after a failure.
             if start.attempt > 0 { self.check_vault(&start.spec).await.map_err(AcceptError::Vault) } else { Ok(()) }
         };

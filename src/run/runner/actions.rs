@@ -36,7 +36,7 @@ impl ActionTracker<'_> {
     pub(super) async fn is_needed(&self) -> bool {
         let (dir, program) = (self.0.run.dir().to_owned(), self.0.program.clone());
         let scan = move || installed_modules_trigger_actions(&dir, &program);
-        self.is_supported() && quorate_base::runtime::spawn_blocking(scan).await.unwrap_or(true)
+        self.is_supported() && quorate_base::runtime::spawn_blocking(scan).await
     }
 
     fn is_supported(&self) -> bool {

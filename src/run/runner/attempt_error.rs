@@ -53,5 +53,5 @@ impl AttemptError {
 pub(super) async fn blocking<T: Send + 'static, E: Display + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, AttemptError> {
-    runtime::spawn_blocking(work).await.map_err(AttemptError::failed)?.map_err(AttemptError::failed)
+    runtime::spawn_blocking(work).await.map_err(AttemptError::failed)
 }

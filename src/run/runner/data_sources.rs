@@ -25,7 +25,7 @@ impl DataSources {
             return queries_server;
         }
         let dir = run.start.spec.working_dir.clone();
-        spawn_blocking(move || installed_modules_query_server(&dir)).await.unwrap_or(true)
+        spawn_blocking(move || installed_modules_query_server(&dir)).await
     }
 
     async fn check_stored_files(&self, run: &RunContext<'_>) -> Option<bool> {
@@ -35,7 +35,7 @@ impl DataSources {
             return *queries_server;
         }
         let Ok(content) = revision.stored_content(id).await else { return Some(true) };
-        let queries_server = spawn_blocking(move || stored_modules_query_server(&content)).await.ok()?;
+        let queries_server = spawn_blocking(move || stored_modules_query_server(&content)).await;
         self.cache().insert(run.start.task.clone(), (id, queries_server));
         queries_server
     }

@@ -16,7 +16,7 @@ impl DirectoryLocks {
     /// Locks a directory. Waiters are served in FIFO order.
     pub(super) async fn lock(&self, dir: &Path) -> OwnedMutexGuard<()> {
         let path = dir.to_owned();
-        let dir = runtime::spawn_blocking(move || real_path(&path)).await.unwrap_or_else(|_| dir.to_owned());
+        let dir = runtime::spawn_blocking(move || real_path(&path)).await;
         self.0.lock(dir).await
     }
 

@@ -23,20 +23,18 @@ pub async fn restrict_existing_files(runner: Weak<Runner>) {
         drop(runner);
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    drop(
-        runtime::spawn_blocking(move || {
-            let removed = registry.removed_task_revisions().map(|revision| registry.spec_of(revision));
-            for spec in registry.expected_tasks().into_iter().chain(removed).filter(|spec| spec.module().is_some()) {
-                let backend = runner.templates(&spec).settings.backend;
-                let local_state =
-                    backend.and_then(|backend| durable::local_state_path(&spec.working_dir, &backend, &spec.name));
-                if let Err(error) = private_files::restrict(&spec.working_dir, local_state.as_deref())
-                    && error.kind() != ErrorKind::NotFound
-                {
-                    warn!(task = spec.name.as_str(), %error, "failed to make Terraform's files private");
-                }
+    runtime::spawn_blocking(move || {
+        let removed = registry.removed_task_revisions().map(|revision| registry.spec_of(revision));
+        for spec in registry.expected_tasks().into_iter().chain(removed).filter(|spec| spec.module().is_some()) {
+            let backend = runner.templates(&spec).settings.backend;
+            let local_state =
+                backend.and_then(|backend| durable::local_state_path(&spec.working_dir, &backend, &spec.name));
+            if let Err(error) = private_files::restrict(&spec.working_dir, local_state.as_deref())
+                && error.kind() != ErrorKind::NotFound
+            {
+                warn!(task = spec.name.as_str(), %error, "failed to make Terraform's files private");
             }
-        })
-        .await,
-    );
+        }
+    })
+    .await;
 }

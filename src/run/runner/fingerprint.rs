@@ -59,7 +59,7 @@ impl InputHasher<'_> {
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
         let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
         let hash = move || hash_program(hasher, &program).map_err(|error| format!("{}: {error}", program.display()));
-        runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
+        runtime::spawn_blocking(hash).await
     }
 
     /// Hashes a module run. `stored_hash` is the last successful run's fingerprint, which may be a legacy hash.
@@ -99,7 +99,7 @@ impl InputHasher<'_> {
                 .filter(|stored_hash| *stored_hash != current_hash && legacy_hash().ok() == Some(*stored_hash))
                 .unwrap_or(current_hash))
         };
-        runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
+        runtime::spawn_blocking(hash).await
     }
 }
 

@@ -64,8 +64,7 @@ impl<'a> FirstRunCheck<'a> {
         let key = LAST_APPLY.register.key(&run.start.task);
         let stored_bytes =
             run.wait_for(workspace.terraform.revisions.replica.get(&key)).await?.map_err(AttemptError::failed)?;
-        let last_apply =
-            runtime::spawn_blocking(move || LAST_APPLY.decode(&stored_bytes?)).await.map_err(AttemptError::failed)?;
+        let last_apply = runtime::spawn_blocking(move || LAST_APPLY.decode(&stored_bytes?)).await;
         let last_apply = last_apply.filter(|last_apply| {
             Some(last_apply.revision) == revision.id() && applied_by != Some(last_apply.run.to_string())
         });

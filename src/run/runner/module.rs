@@ -131,7 +131,7 @@ impl<'a> ModuleRun<'a> {
                 program.has_default_data_dir() && initialized::is_initialized(&dir, workspace, &binary);
             secrets.chown_directory().map(|()| Some((is_initialized, log_lines))).map_err(AttemptError::Failed)
         };
-        runtime::spawn_blocking(write).await.map_err(AttemptError::failed)?
+        runtime::spawn_blocking(write).await
     }
 
     /// Runs the module. Returns the outcome, and the plan or command output for the client that requested the run.

@@ -64,5 +64,5 @@ async fn find_unlisted(workspace: &WorkingDir<'_>) -> Result<Vec<String>, Attemp
     };
     let (dir, program) = (run.dir().to_owned(), workspace.program.clone());
     let scan = runtime::spawn_blocking(move || unlisted_providers::in_task_directory(&work, &settings, &dir, &program));
-    run.wait_for(scan).await?.map_err(AttemptError::failed)
+    run.wait_for(scan).await
 }

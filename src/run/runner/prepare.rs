@@ -33,12 +33,11 @@ pub(super) async fn write_disabled_tasks(
         // If the task has been enabled in the meantime, its run writes the same files.
         let _directory_lock = terraform.directories.lock(&task.working_dir).await;
         let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
-        match runtime::spawn_blocking(write).await.map_err(|error| error.to_string()) {
-            Ok(Ok(_)) => debug!(task = name.as_str(), "prepared the directory of a disabled task"),
-            Ok(Err(error)) => {
+        match runtime::spawn_blocking(write).await {
+            Ok(_) => debug!(task = name.as_str(), "prepared the directory of a disabled task"),
+            Err(error) => {
                 warn!(task = name.as_str(), "failed to prepare the directory of a disabled task: {error}");
             }
-            Err(error) => warn!(task = name.as_str(), error, "failed to prepare the directory of a disabled task"),
         }
     }
 }

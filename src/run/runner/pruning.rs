@@ -180,12 +180,12 @@ impl Pass {
             }
             if let Some(_locks) = usage.lock(runner).await {
                 let usage = usage.clone();
-                drop(runtime::spawn_blocking(move || usage.remove(&candidates)).await);
+                runtime::spawn_blocking(move || usage.remove(&candidates)).await;
             }
         }
         for mirror in self.mirrors.iter().filter(|mirror| previous.mirrors.contains(mirror)) {
             let mirror = mirror.clone();
-            drop(runtime::spawn_blocking(move || log_removal(&mirror, remove_all(&mirror))).await);
+            runtime::spawn_blocking(move || log_removal(&mirror, remove_all(&mirror))).await;
         }
     }
 }
@@ -199,7 +199,7 @@ pub async fn prune_providers(runner: Weak<Runner>) {
         let Some(runner) = runner.upgrade() else { return };
         let Some(tasks) = Tasks::read(&runner).await else { continue };
         let (last, reader) = (previous.clone(), runner.clone());
-        let Ok(pass) = runtime::spawn_blocking(move || last.next(&reader, &tasks)).await else { return };
+        let pass = runtime::spawn_blocking(move || last.next(&reader, &tasks)).await;
         pass.remove(&previous, &runner).await;
         deduplicator.run(&pass, &runner).await;
         previous = pass;

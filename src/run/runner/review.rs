@@ -154,7 +154,7 @@ impl PlanReview<'_> {
         if size <= limit as u64 {
             let read =
                 move || Directory::open_existing(&dir).and_then(|directory| directory.read(PLAN_FILE, limit as u64));
-            let file = runtime::spawn_blocking(read).await.map_err(|error| AttemptError::Failed(error.to_string()))?;
+            let file = runtime::spawn_blocking(read).await;
             let file =
                 file.map_err(|error| AttemptError::Failed(format!("the stored plan cannot be read: {error}")))?;
             if file.len() <= PLAIN_MAX {
@@ -274,7 +274,7 @@ impl PlanReview<'_> {
         let remove = move || {
             Directory::open(&dir).and_then(|directory| directory.remove(PLAN_FILE).and(directory.remove(JSON_FILE)))
         };
-        if let Ok(Err(error)) = runtime::spawn_blocking(remove).await {
+        if let Err(error) = runtime::spawn_blocking(remove).await {
             warn!(task = self.run.start.task.as_str(), %error, "failed to remove the plan file, which may contain secrets");
         }
     }

@@ -296,7 +296,7 @@ impl RunRevision {
     /// Stops attributing file changes to this run, once all of its processes have exited.
     pub(super) async fn end_writing(&self) {
         let write_guards = self.state.lock().write_guards.take();
-        drop(runtime::spawn_blocking(move || drop(write_guards)).await);
+        runtime::spawn_blocking(move || drop(write_guards)).await;
     }
 
     /// Fetches and caches the revision's files from the leader.
@@ -331,7 +331,6 @@ impl RunRevision {
             (self.clone(), assignment.is_persisted, assignment.stored.as_ref().map(ModuleSnapshot::id));
         let capture_result =
             runtime::spawn_blocking(move || this.capture_installed(&program, assignment, content.as_deref())).await;
-        let capture_result = capture_result.map_err(|error| AttemptError::Failed(error.to_string()))?;
         let Some(CapturedRevision { revision, content, mut warnings }) =
             capture_result.map_err(|error| self.failure(&error))?
         else {

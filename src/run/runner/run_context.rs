@@ -147,7 +147,7 @@ impl RunContext<'_> {
         let has_crlf = async || {
             let check = move || script::has_crlf(&argv, &path.unwrap_or_default().1);
             // The script's file system may hang.
-            matches!(tokio::time::timeout(SCRIPT_CHECK_TIMEOUT, runtime::spawn_blocking(check)).await, Ok(Ok(true)))
+            tokio::time::timeout(SCRIPT_CHECK_TIMEOUT, runtime::spawn_blocking(check)).await == Ok(true)
         };
         match &mut result {
             Ok(ProcessResult { cause: ExitCause::Natural, exit, advice, .. }) if *exit != Exit::Code(0) => {

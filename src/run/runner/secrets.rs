@@ -267,7 +267,7 @@ impl Environment {
             work.variables = resolved.variables;
             secrets.extend(credential_patterns(&work.module, |_| true));
             let sensitive_variables = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
-            secrets.extend(scalar_values(sensitive_variables.map(|(_, text)| text.clone()).collect()).await?);
+            secrets.extend(scalar_values(sensitive_variables.map(|(_, text)| text.clone()).collect()).await);
         }
         for provider in resolved.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.passes_args_in_env = true;
@@ -332,8 +332,7 @@ impl Environment {
 async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, AttemptError> {
     let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
     // A user lookup may wait for a directory service, so use a blocking thread.
-    let lookup = runtime::spawn_blocking(move || RunUser::find(&run_as).map_err(|error| error.to_string())).await;
-    let lookup = lookup.unwrap_or_else(|error| Err(error.to_string()));
+    let lookup = runtime::spawn_blocking(move || RunUser::find(&run_as)).await;
     lookup.map(Some).map_err(|cause| AttemptError::Failed(format!("task {:?} cannot run: {cause}", spec.name)))
 }
 
@@ -360,15 +359,15 @@ pub(super) fn without_resolving_secrets(
 
 /// Returns the strings and numbers in these constants. Uses a blocking thread, because large constants are slow to
 /// parse.
-async fn scalar_values(texts: Vec<String>) -> Result<Vec<String>, AttemptError> {
+async fn scalar_values(texts: Vec<String>) -> Vec<String> {
     if texts.is_empty() {
-        return Ok(texts);
+        return texts;
     }
     let parse = move || {
         let constants = texts.iter().filter_map(|text| literal::from_text(text).ok());
         constants.flat_map(literal::Constant::into_scalars).collect()
     };
-    runtime::spawn_blocking(parse).await.map_err(|error| AttemptError::Failed(error.to_string()))
+    runtime::spawn_blocking(parse).await
 }
 
 /// Returns the configuration values with names such as `password` or `AWS_SECRET_ACCESS_KEY`, and any credentials in

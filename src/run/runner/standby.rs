@@ -50,7 +50,7 @@ impl PreparedRevision {
     /// Returns `prepared` unless one of its providers has since been removed or modified.
     pub(super) async fn if_intact(prepared: Option<Arc<Self>>) -> Option<Arc<Self>> {
         let prepared = prepared?;
-        runtime::spawn_blocking(move || prepared.providers.are_intact().then_some(prepared)).await.ok()?
+        runtime::spawn_blocking(move || prepared.providers.are_intact().then_some(prepared)).await
     }
 }
 

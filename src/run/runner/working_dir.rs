@@ -233,7 +233,7 @@ impl WorkingDir<'_> {
                     .filter(|()| !unlocked_providers.is_empty())
                     .map(|()| unlocked_providers.join(", "))
             };
-            let Ok(Some(unlocked_providers)) = runtime::spawn_blocking(unlock).await else { return Ok(result) };
+            let Some(unlocked_providers) = runtime::spawn_blocking(unlock).await else { return Ok(result) };
             self.run.log_message(&format!(
                 "the version constraints have changed: choosing a new version of {unlocked_providers}"
             ));
@@ -508,7 +508,7 @@ impl WorkingDir<'_> {
             let dir = self.run.dir().to_owned();
             let create_file =
                 runtime::spawn_blocking(move || Directory::open_existing(&dir)?.create(JSON_FILE).map(Some));
-            file = create_file.await.map_err(io::Error::other).flatten();
+            file = create_file.await;
         }
         spawn.lossless = true;
         let limit = if is_plan { JSON_MAX } else { CONTENT_MAX };

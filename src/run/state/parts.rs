@@ -51,7 +51,7 @@ pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<M
     };
     let (mut next_part, mut number) = (compress_part(0), 0);
     while let Some(compression) = next_part {
-        let bytes = compression.await.map_err(shutdown_response)?;
+        let bytes = compression.await;
         next_part = compress_part(number + 1);
         match service.handle(part_call(StateRequest::PutPart { parts: manifest.parts, number, bytes })).await {
             StateResponse::Done => number += 1,
@@ -72,20 +72,14 @@ pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> 
             StateResponse::Nothing => return Err(read_error(PartError::Missing(number))),
             rejection => return Err(rejection),
         };
-        assembly =
-            spawn_blocking(move || assembly.with_part(&part)).await.map_err(shutdown_response)?.map_err(read_error)?;
+        assembly = spawn_blocking(move || assembly.with_part(&part)).await.map_err(read_error)?;
     }
-    spawn_blocking(move || assembly.finish()).await.map_err(shutdown_response)?.map_err(read_error)
+    spawn_blocking(move || assembly.finish()).await.map_err(read_error)
 }
 
 /// Builds a part request. Parts belong to no task, and the call that carries their manifest identifies the caller.
 fn part_call(request: StateRequest) -> StateCall {
     StateCall { task: TaskName::default(), caller: StateCaller::Operator, request }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-pub(super) fn shutdown_response(error: tokio::task::JoinError) -> StateResponse {
-    StateResponse::Unknown(format!("this agent is shutting down: {error}"))
 }
 
 /// The leader's tracking of multipart uploads that are not committed yet.

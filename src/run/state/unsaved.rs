@@ -69,7 +69,7 @@ impl UnsavedState {
             let files = backend_http::unreported_states(&dir).inspect_err(warn_unreadable).unwrap_or_default();
             files.into_iter().filter_map(|file| Self::new(&service, &agent, &task, file, token)).collect()
         };
-        spawn_blocking(find).await.unwrap_or_default()
+        spawn_blocking(find).await
     }
 
     fn new(
@@ -113,7 +113,7 @@ impl UnsavedState {
         };
         // The scan at startup can find a file that its run is still uploading. A second report would undo a dismissal.
         let file = self.file.clone();
-        if self.is_reported || spawn_blocking(move || file.is_reported()).await.unwrap_or_default() {
+        if self.is_reported || spawn_blocking(move || file.is_reported()).await {
             return result;
         }
         if result != UploadResult::Stored {
@@ -134,7 +134,7 @@ impl UnsavedState {
         }
         self.is_reported = true;
         let file = self.file.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || file.mark_reported()).await {
+        if let Err(error) = spawn_blocking(move || file.mark_reported()).await {
             warn!(task = task.as_str(), path, %error, "this unsaved state will be reported again");
         }
         result

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::http_client::Route;
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_base::tls::{self, CaSource};
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
@@ -15,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use tokio::time::{Instant, sleep};
 
-use super::lister::{BYTES_MAX, Failure, PollEnvironment, blocking};
+use super::lister::{BYTES_MAX, Failure, PollEnvironment};
 use super::settings::Tls;
 use super::{output, retry_after};
 use crate::http::unix_socket_path;
@@ -67,7 +68,8 @@ impl Client {
         let setup_failure = |reason| Failure::new(format_args!("cannot query {name}: {reason}"));
         let server = parse_address(&connection.address).map_err(|error| setup_failure(error.to_string()))?;
         let headers = connection.header_map().map_err(setup_failure)?;
-        let (http, route) = blocking(move || Ok(connection.http_client(server))).await?.map_err(setup_failure)?;
+        let (http, route) =
+            runtime::spawn_blocking(move || connection.http_client(server)).await.map_err(setup_failure)?;
         Ok(Self { name, http, route, headers, environment })
     }
 
@@ -125,7 +127,7 @@ impl Client {
         let body = self.body(response).await?;
         let is_small = body.len() <= INLINE_BYTES_MAX;
         let parse = move || output::text(&body).and_then(|text| Ok(serde_json::from_str(&text)?));
-        let parsed = if is_small { parse() } else { blocking(move || Ok(parse())).await? };
+        let parsed = if is_small { parse() } else { runtime::spawn_blocking(parse).await };
         parsed.map_err(|error| self.invalid_response(&error.to_string()))
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Instance;
@@ -18,7 +19,7 @@ use tokio_util::sync::DropGuard;
 
 use super::client::{Client, Connection, nullable, retry_deadline};
 use super::lister::{
-    Failure, Host, INSTANCES_MAX, InstanceList, Lister, PASSING, PollResult, SkippedEntry, blocking, with_timeout,
+    Failure, Host, INSTANCES_MAX, InstanceList, Lister, PASSING, PollResult, SkippedEntry, with_timeout,
 };
 use super::output::scalar;
 use super::settings::{self, TOKEN_VARIABLE};
@@ -129,7 +130,10 @@ impl Lister for HttpSd {
             let fetch = async { client.json(client.send_with_retries(&[], &[], deadline).await?).await };
             let groups = with_timeout(self.timeout, &client.name, fetch).await?;
             let settings = self.settings.clone();
-            Ok(PollResult { list: blocking(move || to_instance_list(groups, &settings)).await?, watch: None })
+            Ok(PollResult {
+                list: runtime::spawn_blocking(move || to_instance_list(groups, &settings)).await?,
+                watch: None,
+            })
         })
     }
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, timeout_at};
@@ -31,7 +32,7 @@ use self::collection::Collection;
 use self::credential::CredentialCache;
 use self::objects::{Change, Objects, SERVICE_LABEL};
 use super::client::{Client, retry_deadline};
-use super::lister::{Failure, Host, InstanceList, Lister, PollResult, blocking, with_timeout};
+use super::lister::{Failure, Host, InstanceList, Lister, PollResult, with_timeout};
 use super::settings;
 
 /// The lister for one Kubernetes namespace.
@@ -84,7 +85,8 @@ impl Kubernetes {
         let environment = self.host.environment().await?;
         let settings = self.settings.clone();
         let shared_environment = Arc::clone(&environment);
-        let mut config = blocking(move || ClientConfig::discover(&settings, &*shared_environment)).await?;
+        let mut config =
+            runtime::spawn_blocking(move || ClientConfig::discover(&settings, &*shared_environment)).await?;
         if let Some(plugin) = config.plugin.take() {
             self.credentials.get(plugin, &*environment).await?.add_to(&mut config);
         }
@@ -211,6 +213,6 @@ impl ObjectCache {
     }
 
     async fn instance_list(self) -> Result<(InstanceList, Self), Failure> {
-        blocking(move || Ok((self.objects.instance_list(&self.settings, &self.namespace)?, self))).await
+        runtime::spawn_blocking(move || Ok((self.objects.instance_list(&self.settings, &self.namespace)?, self))).await
     }
 }

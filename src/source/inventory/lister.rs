@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use quorate_base::runtime;
 use quorate_core::definition::{Instance, PodEndpoints, QueryFault, duration};
 use tokio_util::sync::DropGuard;
 
@@ -184,13 +183,6 @@ pub(super) async fn with_timeout<T>(
         Failure::new(format_args!("{server} did not return a list within the `timeout` of {}", duration::show(timeout)))
     };
     tokio::time::timeout(timeout, requests).await.map_err(timeout_failure)?
-}
-
-/// Runs file I/O or slow work on a blocking thread.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    runtime::spawn_blocking(work).await.map_err(Failure::new)?
 }
 
 /// An inventory's access to the agent's host.

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_base::runtime;
 use quorate_base::script;
 use tokio_util::sync::DropGuard;
 
-use super::lister::{Failure, Host, InstanceList, Lister, PollEnvironment, PollResult, ProgramOutput, blocking};
+use super::lister::{Failure, Host, InstanceList, Lister, PollEnvironment, PollResult, ProgramOutput};
 use super::output;
 use crate::limit::Limit;
 
@@ -40,7 +41,7 @@ impl Lister for Program {
 impl Program {
     async fn run(&self, environment: &dyn PollEnvironment) -> Result<InstanceList, Failure> {
         let ProgramOutput { stdout, stderr } = environment.run(&self.argv, &[]).await?;
-        blocking(move || Ok(output::parse(&stdout))).await?.map_err(|error| {
+        runtime::spawn_blocking(move || output::parse(&stdout)).await.map_err(|error| {
             let failure = Failure::new(format_args!("{} did not print a valid list", self.address()));
             failure.with_output(&environment.redact(&error.to_string())).with_output_tail(&stderr)
         })
@@ -50,6 +51,6 @@ impl Program {
 /// Adds advice to a program's failure if the program is a script with Windows line endings.
 pub(super) async fn with_crlf_advice(failure: Failure, argv: &[String], environment: &dyn PollEnvironment) -> Failure {
     let (argv, path) = (argv.to_vec(), environment.variable("PATH").unwrap_or_default());
-    let has_crlf = blocking(move || Ok(script::has_crlf(&argv, path.as_ref()))).await.unwrap_or(false);
+    let has_crlf = runtime::spawn_blocking(move || script::has_crlf(&argv, path.as_ref())).await;
     if has_crlf { failure.with_advice(script::CRLF_ADVICE) } else { failure }
 }

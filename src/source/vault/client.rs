@@ -294,7 +294,7 @@ impl Client {
             }),
             (token, _) => Ok(token),
         };
-        let text = runtime::spawn_blocking(read).await.map_err(|error| self.unreachable(error.to_string()))??;
+        let text = runtime::spawn_blocking(read).await?;
         Ok(super::token::parse(text.expose()))
     }
 

@@ -85,7 +85,7 @@ impl Panos {
         let (args, username) = (self.args.clone(), self.default_username.clone());
         let (env, dir) = (env.to_vec(), dir.to_owned());
         let read = runtime::spawn_blocking(move || Device::read(&args, &env, &dir, username));
-        let device = read.await.map_err(|error| error.to_string())??;
+        let device = read.await?;
         let tls = tls::Client { verify: device.verify, ..tls::Client::default() };
         let builder = http_client::builder(tls.config().map_err(|error| error.to_string())?);
         let builder = builder.timeout(device.timeout).redirect(Policy::custom(redirect_within_host));

@@ -134,8 +134,8 @@ impl Probe for ProvidersProbe {
     async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let dir = self.dir.clone();
         match runtime::spawn_blocking(move || machine::check_executable(&dir)).await {
-            Ok(Err(error)) => block_dependent_tasks(self.dependency(), error.to_string(), requirements),
-            _ => CheckOutcome::default(),
+            Err(error) => block_dependent_tasks(self.dependency(), error.to_string(), requirements),
+            Ok(()) => CheckOutcome::default(),
         }
     }
 }
@@ -171,6 +171,6 @@ type FileVersion = (u64, i64, i64);
 
 async fn file_version(path: &Path) -> Option<FileVersion> {
     let path = path.to_owned();
-    let metadata = runtime::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
+    let metadata = runtime::spawn_blocking(move || std::fs::metadata(path)).await.ok()?;
     Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
 }

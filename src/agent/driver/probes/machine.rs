@@ -72,7 +72,7 @@ impl Probe for MachineProbe {
     async fn check(&mut self, requirements: &Arc<Requirements>) -> CheckOutcome {
         let has_timed_out = self.pending_check.is_some();
         let mut check = self.pending_check.take().unwrap_or_else(|| self.spawn_check(requirements.clone()));
-        let Ok(join_result) = tokio::time::timeout(TIMEOUT, &mut check).await else {
+        let Ok((probe_result, unmet, keys)) = tokio::time::timeout(TIMEOUT, &mut check).await else {
             self.pending_check = Some(check);
             let (dir, seconds) = (self.working_dir.display(), TIMEOUT.as_secs());
             let reason = format!("checking `working_dir` ({dir}) and the task files timed out after {seconds} seconds");
@@ -84,7 +84,6 @@ impl Probe for MachineProbe {
             }
             return result;
         };
-        let (probe_result, unmet, keys) = join_result.unwrap_or_default();
         let findings = &self.observations.findings;
         findings.send_if_modified(|findings| findings.record_unmet_requirements(unmet) | findings.observe_keys(keys));
         probe_result

@@ -86,5 +86,5 @@ impl ExistingStates {
 /// Whether Terraform has had a backend or a state in this directory.
 async fn has_local_state(dir: &Path) -> bool {
     let dir = dir.to_owned();
-    !matches!(runtime::spawn_blocking(move || last_backend::recorded_backend(&dir)).await, Ok(Ok(None)))
+    !matches!(runtime::spawn_blocking(move || last_backend::recorded_backend(&dir)).await, Ok(None))
 }

@@ -29,14 +29,14 @@ impl Deduplicator {
             let owned = || (prepared.clone(), dir.clone(), usage.cli.clone());
             let (revision, path, cli) = owned();
             let duplicates = runtime::spawn_blocking(move || revision.providers.duplicates(&path, &cli));
-            for package in duplicates.await.unwrap_or_default() {
+            for package in duplicates.await {
                 let copy = (dir.clone(), package.clone());
                 if failed_before.contains(&copy) {
                     self.failed.insert(copy);
                 } else if let Some(_locks) = usage.lock(runner).await {
                     let (revision, path, cli) = owned();
                     let replace = move || revision.providers.deduplicate(&path, &cli, &package);
-                    if let Ok(Err(error)) = runtime::spawn_blocking(replace).await {
+                    if let Err(error) = runtime::spawn_blocking(replace).await {
                         debug!(path = %dir.display(), %error, "failed to replace a duplicate provider with a symlink");
                         self.failed.insert(copy);
                     }

@@ -73,7 +73,7 @@ impl StateMigration<'_> {
             let is_current = state.version().is_some_and(|version| version.is_same_or_newer(&previous));
             (is_current && !state.is_encrypted()).then_some(content)
         };
-        Ok(spawn_blocking(decode).await.unwrap_or_default())
+        Ok(spawn_blocking(decode).await)
     }
 }
 

@@ -94,7 +94,7 @@ impl StateLocation<'_> {
         if StateFile::read(&content).is_encrypted() {
             content = self.pull().await?;
         }
-        if let Ok(Some(resources)) = runtime::spawn_blocking(move || StateFile::read(&content).resource_ids()).await {
+        if let Some(resources) = runtime::spawn_blocking(move || StateFile::read(&content).resource_ids()).await {
             run.authority.delegated_leases.report_applied_resources(run.start.run, resources).await;
         }
         Ok(())

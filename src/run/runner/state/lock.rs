@@ -136,7 +136,7 @@ impl<'a> StateLock<'a> {
             Some(account.name.clone())
         } else {
             let name = || Some(User::from_uid(Uid::current()).ok()??.name);
-            runtime::spawn_blocking(name).await.unwrap_or_default()
+            runtime::spawn_blocking(name).await
         };
         let env_user = || self.dir.env.iter().find(|(name, _)| name == "USER").map(|(_, user)| user.clone());
         format!(

@@ -40,7 +40,7 @@ impl StateMigration<'_> {
                 return Ok(Some(result));
             }
             let is_absent = content.trim_ascii().is_empty();
-            let found = blocking(move || Ok::<_, String>(StateFile::read(&content).outline())).await?;
+            let found = quorate_base::runtime::spawn_blocking(move || StateFile::read(&content).outline()).await;
             if record.is_lost_at(&access, Some(&found)) {
                 let finding =
                     if found.has_resources && !is_absent { "a different or older state" } else { "none of them" };

@@ -154,10 +154,7 @@ impl StatePush<'_> {
         stored: Vec<u8>,
     ) -> Result<PushResult, AttemptError> {
         let record = self.0.workspace.record.current();
-        match spawn_blocking(move || unsaved::decide(&record, &origin, &content, &stored))
-            .await
-            .map_err(AttemptError::failed)?
-        {
+        match spawn_blocking(move || unsaved::decide(&record, &origin, &content, &stored)).await {
             PushDecision::Push(content) => self.push(content).await.map(|()| PushResult::Saved),
             PushDecision::Finish(result) => Ok(result),
         }

@@ -51,7 +51,7 @@ impl StateGuard<'_> {
             return Err(AttemptError::Interrupted("an earlier run left a state that is not stored yet".to_owned()));
         }
         let dir = self.run.dir().to_owned();
-        if !has_cluster_state && let Ok(Some(origin)) = spawn_blocking(move || unsaved_file::unreported(&dir)).await {
+        if !has_cluster_state && let Some(origin) = spawn_blocking(move || unsaved_file::unreported(&dir)).await {
             self.run.wait_for(self.hold_for_file(&origin.task, origin.run)).await?;
         }
         match self.run.wait_for(self.report_no_live_process()).await? {
@@ -64,7 +64,7 @@ impl StateGuard<'_> {
             _ => {
                 let (dir, token) = (self.run.dir().to_owned(), has_cluster_state.then(|| self.run.token()));
                 let result = spawn_blocking(move || backend_http::record_run(&dir, token)).await;
-                result.map_err(AttemptError::failed)?.map_err(AttemptError::failed)?;
+                result.map_err(AttemptError::failed)?;
                 Ok(errored_state_mtime(self.run.dir()).await)
             }
         }
@@ -129,7 +129,7 @@ impl StateGuard<'_> {
     /// Pushes the file that Terraform just left to the task's backend, or holds the task until the leader has pushed it.
     async fn push_or_hold(&self, migrator: StateMigration<'_>, has_new_file: bool) {
         let (run, dir) = (self.run, self.run.dir().to_owned());
-        let content = spawn_blocking(move || unsaved_file::read(&dir)).await.unwrap_or_default();
+        let content = spawn_blocking(move || unsaved_file::read(&dir)).await;
         let Some(content) = content.filter(|_| has_new_file && !self.workspace.has_cluster_state()) else {
             run.may_have_lost_changes.store(true, Ordering::Relaxed);
             return self.hold(Hold::lost_state_file(&run.start.task, run.start.run, run.me)).await;
@@ -267,7 +267,7 @@ async fn mark_reported(dir: PathBuf, run: RunId) {
 async fn hold_for_orphaned_file(runner: &Runner, dir: PathBuf) {
     let find = async || {
         let dir = dir.clone();
-        spawn_blocking(move || unsaved_file::unreported(&dir)).await.unwrap_or_default()
+        spawn_blocking(move || unsaved_file::unreported(&dir)).await
     };
     if find().await.is_none() {
         return;
@@ -292,7 +292,7 @@ pub(in crate::runner) async fn report_orphaned(runner: &Runner, tasks: Vec<TaskS
     for delay in [Duration::ZERO, Duration::from_secs(3), journal::termination_time(max_grace)] {
         tokio::time::sleep(delay).await;
         let working_dir = working_dir.clone();
-        let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
+        let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await;
         dirs.extend(configured_dirs.clone());
         if !runner.state.is_cluster_stored || runner.terraform.settings().backend.is_some() {
             join_all(dirs.into_keys().map(|dir| hold_for_orphaned_file(runner, dir))).await;
