@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::text::{Keep, truncate};
 use quorate_peer::replica::Replica;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
@@ -62,14 +63,13 @@ impl StoredLeadership {
 
 impl From<&PastLeader> for StoredLeadership {
     fn from(term: &PastLeader) -> Self {
-        let truncate = |text: &str| text[..text.floor_char_boundary(REASON_MAX)].to_owned();
         Self {
             epoch: term.epoch.0,
             leader: term.leader.to_string(),
             started_at: term.started_at.as_millisecond(),
             ended_at: term.ended_at.map(Timestamp::as_millisecond),
-            election_reason: truncate(&term.election_reason),
-            end_reason: truncate(&term.end_reason),
+            election_reason: truncate(&term.election_reason, REASON_MAX, Keep::Start).to_owned(),
+            end_reason: truncate(&term.end_reason, REASON_MAX, Keep::Start).to_owned(),
         }
     }
 }

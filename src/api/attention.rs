@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::text;
 use quorate_core::hold::dismiss_command;
 use quorate_core::state::StateSummary;
 
@@ -129,9 +130,5 @@ fn message_words(problem: &ProblemBody) -> Vec<String> {
 
 /// Formats names as a truncated list, such as `a, b, c and 40 more`.
 pub fn format_names(names: &[impl AsRef<str>]) -> String {
-    let listed_names: Vec<&str> = names.iter().take(LISTED_NAMES_MAX).map(AsRef::as_ref).collect();
-    match names.len() - listed_names.len() {
-        0 => listed_names.join(", "),
-        omitted_count => format!("{} and {omitted_count} more", listed_names.join(", ")),
-    }
+    text::list(names.iter().map(AsRef::as_ref), LISTED_NAMES_MAX)
 }

@@ -20,6 +20,7 @@ use quorate_api::Endpoint;
 use quorate_api::bodies::{ErrorBody, ErrorCode, Failure};
 use quorate_api::endpoints::{GET_EXECUTORS, GET_READY};
 use quorate_base::tls::TlsProblem;
+use quorate_cluster::text::abbreviate;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -384,7 +385,7 @@ impl Client {
 
     fn error_response(&self, status: StatusCode, body: &[u8]) -> ClientError {
         let Failure { error, request_id, change } = serde_json::from_slice(body).unwrap_or_else(|_| {
-            let message = super::table::truncate(String::from_utf8_lossy(body).trim(), 300);
+            let message = abbreviate(String::from_utf8_lossy(body).trim(), 300);
             Failure { error: ErrorBody { message, code: None }, request_id: None, change: None }
         });
         let code = error.code_or_default(status.as_u16());

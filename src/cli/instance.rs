@@ -5,13 +5,14 @@ use quorate_api::bodies::{
     Explanation, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource, StepEffect,
 };
 use quorate_api::endpoints::GET_INSTANCE;
+use quorate_cluster::text;
 use quorate_core::rollout::wait::InstanceName;
 
 use super::client::Client;
 use super::color::Style;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
-use super::runs::{join_names, short_id};
+use super::runs::{NAMES_MAX, short_id};
 use super::status::sync;
 use super::table::{Table, cell, plain};
 use super::time;
@@ -97,14 +98,14 @@ fn render(name: &str, explanation: &Explanation, now: LocalTime, view: View) -> 
         }
     }
     if !unsearched_tasks.is_empty() {
-        let tasks = join_names(unsearched_tasks.iter().cloned());
+        let tasks = text::list(unsearched_tasks.iter(), NAMES_MAX);
         notes += &note("Not read", Style::Warn, format!("the sources of {tasks}: that requires the operate role"));
     }
     if !unnamed_changes.is_empty() {
         let describe = |(task, run): (&String, &InstanceRun)| {
             format!("run {} of {task} at {}", short_id(&run.run), time::display(&run.start_time, now))
         };
-        let runs = join_names(unnamed_changes.iter().map(describe));
+        let runs = text::list(unnamed_changes.iter().map(describe), NAMES_MAX);
         notes += &note("Unnamed", Style::Warn, format!("it may be among the changes that these do not name: {runs}"));
     }
     paragraphs.extend((!notes.is_empty()).then_some(notes));

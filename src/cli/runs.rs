@@ -6,6 +6,7 @@ use clap::Args;
 use quorate_api::bodies::{CauseBody, RunBody, Runs};
 use quorate_api::endpoints::GET_RUNS;
 use quorate_base::clock;
+use quorate_cluster::text;
 use quorate_core::rollout::wait::InstanceName;
 use quorate_core::task::report::RunResult;
 use quorate_core::task::{ChangeAction, ChangedKind};
@@ -23,7 +24,7 @@ use crate::cli::time::LocalTime;
 /// The maximum number of lines for a run's error in a pipe.
 const ERROR_LINES: usize = 2;
 /// The maximum number of names in a note.
-const NAMES_MAX: usize = 10;
+pub(super) const NAMES_MAX: usize = 10;
 
 /// Flags of `runs`.
 #[derive(Debug, Args)]
@@ -149,18 +150,19 @@ fn notes(body: &Runs, args: &RunsArgs, now: LocalTime) -> Vec<String> {
     if !coverage.history_starts.is_empty() && (args.since.is_some() || body.runs.is_empty()) {
         let starts =
             coverage.history_starts.iter().map(|(task, start)| format!("{} for {task}", time::display(start, now)));
-        notes.push(format!("The history starts at {}. Earlier runs are not stored.", join_names(starts)));
+        notes.push(format!("The history starts at {}. Earlier runs are not stored.", text::list(starts, NAMES_MAX)));
     }
     if !coverage.dropped_failures.is_empty() {
-        let tasks = join_names(coverage.dropped_failures.iter().cloned());
+        let tasks = text::list(coverage.dropped_failures.iter(), NAMES_MAX);
         notes.push(format!("Of the older failures of {tasks}, those that only repeated a failure are not stored."));
     }
     if !coverage.dropped_successes.is_empty() {
-        let tasks = join_names(coverage.dropped_successes.iter().cloned());
+        let tasks = text::list(coverage.dropped_successes.iter(), NAMES_MAX);
         notes.push(format!("Of the older successes of {tasks}, those that changed nothing are not stored."));
     }
     if !coverage.unnamed_changes.is_empty() {
-        let counts = join_names(coverage.unnamed_changes.iter().map(|(task, count)| format!("{count} of {task}")));
+        let counts =
+            text::list(coverage.unnamed_changes.iter().map(|(task, count)| format!("{count} of {task}")), NAMES_MAX);
         let effect = if args.instance.is_some() { ", so -instance can miss them" } else { "" };
         notes.push(format!(
             "Some runs have unnamed changes{effect}: {counts}. A run names at most 12 changes. A task's first run names \
@@ -168,10 +170,4 @@ fn notes(body: &Runs, args: &RunsArgs, now: LocalTime) -> Vec<String> {
         ));
     }
     notes
-}
-
-/// Joins the first few names, and counts the rest.
-pub(super) fn join_names(names: impl ExactSizeIterator<Item = String>) -> String {
-    let omitted = (names.len() > NAMES_MAX).then(|| format!("and {} more", names.len() - NAMES_MAX));
-    names.take(NAMES_MAX).chain(omitted).collect::<Vec<_>>().join(", ")
 }

@@ -5,6 +5,8 @@
 
 mod terminal;
 
+use quorate_cluster::text::abbreviate;
+
 use super::color::{Style, clean};
 use super::view::View;
 
@@ -146,7 +148,7 @@ impl Table {
         for (number, row) in self.rows.iter().enumerate() {
             let last = row.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
             for (column, cell) in row.iter().enumerate().take(last + 1) {
-                let truncated = truncate(&cell.text, widths[column]);
+                let truncated = abbreviate(&cell.text, widths[column]);
                 let pad = if column == last { 0 } else { widths[column] - truncated.chars().count() };
                 text.push_str(if column == 0 { "" } else { GAP });
                 text.push_str(&view.paint(cell.style, &truncated));
@@ -177,14 +179,6 @@ impl Table {
         }
         widths
     }
-}
-
-/// Truncates `text` to `width` characters, ending in an ellipsis if it was longer.
-pub(super) fn truncate(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return text.to_owned();
-    }
-    text.chars().take(width.saturating_sub(1)).chain(std::iter::once('…')).collect()
 }
 
 /// A flag as `yes` or `no`.

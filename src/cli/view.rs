@@ -2,6 +2,7 @@
 //! what `-verbose` shows on a terminal.
 
 use clap::Args;
+use quorate_cluster::text::abbreviate;
 
 use super::color::{Style, clean};
 use super::{env, output, table, wrap};
@@ -78,7 +79,7 @@ impl View {
         if !self.is_terminal && lines.len() > max_lines {
             lines.truncate(max_lines);
             if let Some(last) = lines.last_mut() {
-                *last = table::truncate(&format!("{last} …"), width);
+                *last = abbreviate(&format!("{last} …"), width);
             }
         }
         lines

@@ -28,6 +28,7 @@ mod run_id;
 #[cfg(feature = "testing")]
 pub mod samples;
 pub mod settings;
+pub mod text;
 pub mod tolerance;
 pub mod version;
 pub mod view;

@@ -11,6 +11,7 @@ mod tests;
 mod warnings;
 
 use quorate_base::script::CRLF_ADVICE;
+use quorate_cluster::text::{abbreviate_before_tail, one_line};
 use quorate_core::task::report::{FAILED_WITH, TERMINATED, TRUNCATED};
 
 pub use self::attempts::{Attempts, same_cause};
@@ -328,13 +329,5 @@ fn is_path_or_url(word: &str) -> bool {
 
 /// Collapses whitespace and cuts the middle out of a long line, because nested errors put the root cause last.
 fn shorten(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
-    let line = words.collect::<Vec<_>>().join(" ");
-    let length = line.chars().count();
-    if length <= LENGTH_MAX {
-        return line;
-    }
-    let head_len = LENGTH_MAX * 2 / 3;
-    let tail_len = LENGTH_MAX - head_len - 1;
-    line.chars().take(head_len).chain(['…']).chain(line.chars().skip(length - tail_len)).collect()
+    abbreviate_before_tail(&one_line(text), LENGTH_MAX, LENGTH_MAX / 3 - 1)
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::journal::Priority;
+use quorate_cluster::text::{Keep, truncate};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::{Format, FormatFields, Full, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
@@ -157,8 +158,8 @@ impl Connection {
 impl Write for Socket {
     /// Sends a whole message. Never fails, because errors of the log cannot be logged.
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
-        let line = message.strip_suffix(b"\n").unwrap_or(message);
-        let line = truncate(line);
+        let text = String::from_utf8_lossy(message.strip_suffix(b"\n").unwrap_or(message));
+        let line = truncate(&text, MESSAGE_MAX, Keep::Start).as_bytes();
         // The receiver may have restarted, so try again on a new connection.
         if self.send(line).is_err() {
             drop(self.send(line));
@@ -171,15 +172,6 @@ impl Write for Socket {
     }
 }
 
-/// Truncates to [`MESSAGE_MAX`] bytes at a character boundary.
-fn truncate(line: &[u8]) -> &[u8] {
-    let Some(mut end) = (line.len() > MESSAGE_MAX).then_some(MESSAGE_MAX) else { return line };
-    while end > 0 && line.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
-        end -= 1;
-    }
-    line.get(..end).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,13 +181,6 @@ mod tests {
         assert_eq!(priority(16, Level::INFO), 134);
         assert_eq!(priority(0, Level::ERROR), 3);
         assert_eq!(priority(23, Level::TRACE), 191);
-    }
-
-    #[test]
-    fn a_long_message_is_cut_between_characters() {
-        let long = "x".repeat(MESSAGE_MAX - 1) + "üü";
-        assert_eq!(truncate(long.as_bytes()).len(), MESSAGE_MAX - 1);
-        assert_eq!(truncate(b"short"), b"short");
     }
 
     #[test]

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::clock;
+use quorate_cluster::text::{Keep, truncate};
 use quorate_core::task::{Outcome, RunId, StartAttempt, TaskName, Trigger};
 use quorate_proto::{Epoch, MemberId};
 use quorate_report::metrics::Metrics;
@@ -323,7 +324,7 @@ impl OpenTrace {
                 ("quorate.attempt", Field::Number(self.attempt.into())),
             ],
             links: Vec::new(),
-            error: error.map(|reason| reason[..reason.floor_char_boundary(ERROR_MAX)].to_owned()),
+            error: error.map(|reason| truncate(reason, ERROR_MAX, Keep::Start).to_owned()),
         }
     }
 }

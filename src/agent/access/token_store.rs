@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::clock;
 use quorate_cluster::Lease;
+use quorate_cluster::text::{Keep, truncate};
 use quorate_core::access::Caller;
 use quorate_core::access::{Identity, Role, Secret, TokenRecord};
 use quorate_core::time;
@@ -147,7 +148,8 @@ impl Authorizer {
             None => None,
         };
         let secret = Secret::new(random());
-        let created_by = truncate(&caller.to_string());
+        // A token record must stay within the store's size limit.
+        let created_by = truncate(&caller.to_string(), 200, Keep::Start).to_owned();
         let record = TokenRecord {
             hash: secret.hash(),
             role,
@@ -284,11 +286,6 @@ fn generate_accessor(tokens: &BTreeMap<String, TokenRecord>) -> String {
             return accessor;
         }
     }
-}
-
-/// Truncates a string to 200 bytes, so that a token record stays within the store's size limit.
-fn truncate(text: &str) -> String {
-    text[..text.floor_char_boundary(200)].to_owned()
 }
 
 #[expect(clippy::disallowed_methods, reason = "a secret must be unpredictable")]

@@ -8,6 +8,7 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
 use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::text;
 use quorate_core::access::Caller;
 use quorate_core::records::Pause;
 use quorate_core::restore::{self, RestoreBuilder};
@@ -102,15 +103,7 @@ impl Restores {
         }
         let tasks_with_state = self.tasks_with_state().await?;
         if !tasks_with_state.is_empty() {
-            let overflow_suffix = if tasks_with_state.len() > 5 {
-                format!(" and {} more", tasks_with_state.len() - 5)
-            } else {
-                String::new()
-            };
-            let message = format!(
-                "this cluster already has Terraform state ({}{overflow_suffix})",
-                tasks_with_state[..tasks_with_state.len().min(5)].join(", ")
-            );
+            let message = format!("this cluster already has Terraform state ({})", text::list(&tasks_with_state, 5));
             if !options.force {
                 return reject(format!("{message}; save a snapshot of it first, then replace them with -force"));
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_agent::handle::{Handle, Message};
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::{Keep, abbreviate, truncate};
 use quorate_core::registry::TaskRevision;
 use quorate_core::revision::RevisionContent;
 use quorate_terraform::revision::packed_configuration;
@@ -62,7 +63,7 @@ fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Ve
             .unified_diff()
             .context_radius(2)
             .to_string();
-        let mut lines: Vec<String> = text.lines().take(line_budget).map(|line| truncate(line, LINE_MAX)).collect();
+        let mut lines: Vec<String> = text.lines().take(line_budget).map(|line| abbreviate(line, LINE_MAX)).collect();
         line_budget -= lines.len();
         let omitted_lines = text.lines().count() - lines.len();
         if omitted_lines > 0 {
@@ -90,7 +91,7 @@ fn changed_packages(task: &str, content: &RevisionContent, other: &RevisionConte
 pub(super) fn diff_values(from: Option<&String>, to: Option<&String>) -> [Option<String>; 2] {
     match (from, to) {
         (Some(from), Some(to)) if from.len().max(to.len()) > VALUE_MAX => changed_parts(from, to).map(Some),
-        _ => [from, to].map(|text| text.map(|text| truncate(text, VALUE_MAX))),
+        _ => [from, to].map(|text| text.map(|text| abbreviate(text, VALUE_MAX))),
     }
 }
 
@@ -107,15 +108,15 @@ fn changed_parts(from: &str, to: &str) -> [String; 2] {
         let is_unchanged = parts[0] == parts[1];
         for (excerpt, part) in excerpts.iter_mut().zip(parts) {
             if is_unchanged && part.len() > 3 * CONTEXT_LEN {
-                let head = &part[..part.floor_char_boundary(CONTEXT_LEN)];
-                let tail = &part[part.floor_char_boundary(part.len() - CONTEXT_LEN)..];
-                excerpt.extend([head, "...", tail]);
+                let head = truncate(&part, CONTEXT_LEN, Keep::Start);
+                let tail = truncate(&part, CONTEXT_LEN, Keep::End);
+                excerpt.extend([head, "…", tail]);
             } else {
-                excerpt.push_str(&truncate(&part, LINE_MAX / 2));
+                excerpt.push_str(&abbreviate(&part, LINE_MAX / 2));
             }
         }
     }
-    excerpts.map(|text| truncate(&text, LINE_MAX))
+    excerpts.map(|text| abbreviate(&text, LINE_MAX))
 }
 
 /// Splits a string into chunks of at most `max_bytes` bytes.
@@ -125,14 +126,6 @@ fn split_chunks(mut text: &str, max_bytes: usize) -> impl Iterator<Item = &str> 
         text = rest;
         (!chunk.is_empty()).then_some(chunk)
     })
-}
-
-fn truncate(text: &str, max_bytes: usize) -> String {
-    if text.len() <= max_bytes {
-        text.to_owned()
-    } else {
-        format!("{}...", &text[..text.floor_char_boundary(max_bytes)])
-    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::{AgentRequestError, ChangeError, Request};
 use quorate_base::runtime;
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::text::{Keep, truncate};
 use quorate_core::access::Role;
 use quorate_core::definition::spec::REDACTED;
 use quorate_core::rollout::Outputs;
@@ -110,7 +111,7 @@ fn body(state: &StateListing<'_>, options: &ListOptions, request_id: String) -> 
         StateOutput {
             name: name.clone(),
             sensitive: output.sensitive,
-            value: value.map(|text| text[..text.floor_char_boundary(VALUE_MAX)].to_owned()),
+            value: value.map(|text| truncate(text, VALUE_MAX, Keep::Start).to_owned()),
             truncated: value.is_some_and(|text| text.len() > VALUE_MAX),
         }
     };

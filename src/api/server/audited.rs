@@ -10,6 +10,7 @@ use actix_web::http::StatusCode;
 use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnownTasks, Message, RunMode};
 use quorate_base::clock;
+use quorate_cluster::text::abbreviate;
 use quorate_core::access::Identity;
 use quorate_report::audit::{AuditLine, AuditTrail, Outcome, Stage};
 use serde_json::{Value, json as object};
@@ -317,15 +318,11 @@ fn identity_json(identity: &Identity) -> Value {
         Identity::Anonymous | Identity::Member => object!({"kind": kind}),
         Identity::Token(token) if token.accessor.is_empty() => object!({"kind": kind, "known": false}),
         Identity::Token(token) => {
-            object!({"kind": kind, "accessor": token.accessor, "description": truncate(&token.description)})
+            object!({"kind": kind, "accessor": token.accessor, "description": abbreviate(&token.description, 128)})
         }
         Identity::Certificate(names) => object!({"kind": kind, "names": names.iter().take(4).collect::<Vec<_>>()}),
         Identity::Socket { uid, user, admin } => object!({"kind": kind, "uid": uid, "user": user, "admin": admin}),
     }
-}
-
-fn truncate(text: &str) -> String {
-    text.chars().take(128).collect()
 }
 
 #[cfg(test)]

@@ -85,13 +85,13 @@ impl Batch {
             failures: BTreeMap::new(),
         };
         for (reason, names) in groups {
-            batch.print(&format!("==> Skipped ({}):\n{}", reason.unwrap_or_default(), format_names(names)))?;
+            batch.print(&format!("==> Skipped ({}):\n{}", reason.unwrap_or_default(), indented(&wrap_names(names))))?;
         }
         if !selected.is_empty() {
             batch.print(&format!(
                 "==> {} to {verb}:\n{}",
                 format_task_count(selected.len()),
-                format_names(selected)
+                indented(&wrap_names(selected))
             ))?;
         }
         Ok(batch)
@@ -148,7 +148,7 @@ impl Batch {
         let (changed_count, total) = (names.len(), format_task_count(self.tasks.len()));
         self.print(&format!(
             "==> {changed_count} of {total} would make changes. Nothing was applied.\n{}",
-            format_names(names)
+            indented(&wrap_names(names))
         ))?;
         Ok(changed_count > 0)
     }
@@ -186,8 +186,4 @@ fn format_task_count(tasks: usize) -> String {
 fn wrap_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| clean(name)).collect();
     wrap::prose(&names.join(", "), WIDTH - 4).join("\n")
-}
-
-fn format_names(names: Vec<&String>) -> String {
-    indented(&wrap_names(names))
 }

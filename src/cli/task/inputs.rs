@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody};
 use quorate_api::endpoints::GET_INPUTS;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::abbreviate;
 use quorate_core::task::{ChangeAction, ChangedKind};
 use serde_json::Value;
 
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::output::Failure;
-use crate::cli::table::{Table, WIDTH, plain, truncate};
+use crate::cli::table::{Table, WIDTH, plain};
 use crate::cli::view::View;
 
 /// The maximum number of rows per variable. `-json` shows all.
@@ -78,7 +79,7 @@ pub(super) fn render(body: &InputsBody, view: View) -> String {
         let entries: Vec<(&str, &Value)> = listed.chain(keyed).collect();
         let mut table = Table::new(&[variable.to_uppercase().as_str(), ""]);
         for (key, entry) in entries.iter().take(ROWS_MAX) {
-            table.row(vec![plain(key), plain(truncate(&clean(&format_value(entry)), WIDTH))]);
+            table.row(vec![plain(key), plain(abbreviate(&clean(&format_value(entry)), WIDTH))]);
         }
         text.extend(["\n", &table.render(view)]);
         if entries.is_empty() {

@@ -18,6 +18,7 @@ use crate::Now;
 use crate::collections::Collect as _;
 use crate::member::MemberState;
 use crate::no_leader::NO_RESPONSE;
+use crate::text::list;
 use crate::view::MemberView;
 
 /// The addresses of the configured seeds, by name.
@@ -129,9 +130,9 @@ impl Membership {
         let suffix = if live_members.is_empty() {
             String::new()
         } else {
-            format!(", but receives traffic from {}", format_list(&live_members))
+            format!(", but receives traffic from {}", list(&live_members, LISTED_MAX))
         };
-        Some(format!("{} gets{NO_RESPONSE}{}{suffix}", self.describe_self(), format_list(&unresponsive)))
+        Some(format!("{} gets{NO_RESPONSE}{}{suffix}", self.describe_self(), list(&unresponsive, LISTED_MAX)))
     }
 
     fn silence_timeout(&self) -> Duration {
@@ -173,13 +174,5 @@ impl Membership {
         }
         let family = if addr.is_ipv4() { "IPv4" } else { "IPv6" };
         format!("{addr} (this agent does not listen on {family}: set bind = \"[::]:{}\")", bind_addr.port())
-    }
-}
-
-fn format_list(items: &[String]) -> String {
-    let listed = items[..items.len().min(LISTED_MAX)].join(", ");
-    match items.len().saturating_sub(LISTED_MAX) {
-        0 => listed,
-        omitted => format!("{listed} and {omitted} more"),
     }
 }

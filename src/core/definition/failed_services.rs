@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::{abbreviate, list_of, one_line};
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +48,7 @@ impl FailedServices {
     ) -> Option<Self> {
         let json = stdout.trim_end().lines().next_back()?.strip_prefix(PREFIX)?;
         let reported: BTreeMap<String, String> = serde_json::from_str(json).ok()?;
-        let shown = |text: &str| one_line(&redact(text));
+        let shown = |text: &str| abbreviate(&one_line(&redact(text)), TEXT_MAX);
         let reasons = reported.iter().take(REASONS_MAX).map(|(name, reason)| (shown(name), shown(reason)));
         let report = Self {
             names: reported.keys().map(|name| name.to_lowercase()).collect_set(),
@@ -67,20 +68,9 @@ impl FailedServices {
 impl ServiceFailures {
     /// Lists the first names without their reasons, so that the `read` role may see the text.
     pub fn summary(&self) -> String {
-        let names: Vec<&str> = self.reasons.keys().take(NAMES_MAX).map(String::as_str).collect();
-        let more = match self.count.saturating_sub(names.len() as u64) {
-            0 => String::new(),
-            omitted => format!(" and {omitted} more"),
-        };
-        format!("the command failed for {}{more}", names.join(", "))
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX);
+        format!("the command failed for {}", list_of(self.reasons.keys().take(NAMES_MAX), count))
     }
-}
-
-/// Shortens a command's text to one line without control characters.
-fn one_line(text: &str) -> String {
-    let words = text.split(|char: char| char.is_whitespace() || char.is_control()).filter(|word| !word.is_empty());
-    let line = words.collect::<Vec<_>>().join(" ");
-    line.char_indices().nth(TEXT_MAX).map_or_else(|| line.clone(), |(end, _)| format!("{}…", &line[..end]))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use jiff::Timestamp;
+use quorate_cluster::text::{Keep, truncate};
 
 use super::applied::{AttemptBasis, DesiredState, LastSuccess};
 use super::drift::DriftState;
@@ -375,11 +376,11 @@ fn is_applied(event: &RunEvent) -> bool {
 
 /// Truncates a long error message to its tail, which contains the cause.
 pub(super) fn truncate_error(text: String, max: usize) -> String {
-    if text.len() <= max {
-        return text;
+    let tail = truncate(&text, max, Keep::End);
+    match text.len() - tail.len() {
+        0 => text,
+        omitted => format!("{}{omitted} bytes are omitted) {tail}", super::report::TRUNCATED),
     }
-    let start = text.ceil_char_boundary(text.len() - max);
-    format!("{}{start} bytes are omitted) {}", super::report::TRUNCATED, &text[start..])
 }
 
 /// Formats an event's error as CTS does: the retries, latest first, without the first attempt. If there was no retry,
@@ -409,7 +410,7 @@ pub(super) fn stored_failure_text(errors: &[String]) -> String {
     let max = ERROR_MAX.saturating_sub(OVERHEAD * errors.len()).max(ERROR_MAX / 2);
     let text =
         failure_text(&earlier.iter().map(abbreviate).chain([truncate_error(latest.clone(), max)]).collect::<Vec<_>>());
-    text[..text.floor_char_boundary(ERROR_MAX)].to_owned()
+    truncate(&text, ERROR_MAX, Keep::Start).to_owned()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::{Keep, truncate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -131,7 +132,7 @@ pub struct InputChanges {
 impl ChangedItem {
     /// Whether the item is an instance with this ID. Only the start of a long ID is stored.
     pub fn has_id(&self, id: &str) -> bool {
-        self.kind == ChangedKind::Service && self.name == id[..id.floor_char_boundary(NAME_MAX)]
+        self.kind == ChangedKind::Service && self.name == truncate(id, NAME_MAX, Keep::Start)
     }
 
     /// Whether a name is the ID of this changed instance of `task`, or its address if the caller may see that.
@@ -192,7 +193,7 @@ impl InputChanges {
     #[must_use]
     pub(super) fn with_module_change(&self, source: &str) -> Self {
         let mut changes = self.clone();
-        let name = truncate_name(source);
+        let name = stored_name(source);
         changes.names.push(InputChange { kind: ChangedKind::Module, name, added: 0, removed: 0, changed: 1 });
         changes
     }
@@ -222,7 +223,7 @@ impl AttemptInputs {
         }
         let mut by_name: BTreeMap<(ChangedKind, String), BTreeMap<u32, u32>> = BTreeMap::new();
         let mut add = |kind, name: &str, key_hash: u32, value_hash: u32| {
-            by_name.entry((kind, truncate_name(name))).or_default().insert(key_hash, value_hash);
+            by_name.entry((kind, stored_name(name))).or_default().insert(key_hash, value_hash);
         };
         for (id, member) in members {
             add(ChangedKind::Member, id, 0, hash(member));
@@ -349,9 +350,9 @@ struct ChangeCounts {
 
 impl ChangeCounts {
     fn record(&mut self, kind: ChangedKind, name: &str, change: ChangeAction) {
-        self.counts.entry((kind, truncate_name(name))).or_default()[change as usize] += 1;
+        self.counts.entry((kind, stored_name(name))).or_default()[change as usize] += 1;
         if matches!(kind, ChangedKind::CatalogService | ChangedKind::Key | ChangedKind::Member) {
-            self.add_cause(ChangedItem { change, kind, name: truncate_name(name), address: None });
+            self.add_cause(ChangedItem { change, kind, name: stored_name(name), address: None });
         }
     }
 
@@ -360,7 +361,7 @@ impl ChangeCounts {
         self.add_cause(ChangedItem {
             change,
             kind: ChangedKind::Service,
-            name: truncate_name(&instance.id),
+            name: stored_name(&instance.id),
             address: Some(endpoint(instance)),
         });
     }
@@ -437,15 +438,16 @@ impl ChangeCounts {
 
 /// Formats an instance's address and port, as a run's causes list them.
 pub(super) fn endpoint(instance: &Instance) -> String {
-    match (truncate_name(&instance.address), instance.port) {
+    match (stored_name(&instance.address), instance.port) {
         (host, 0) => host,
         (host, port) if host.contains(':') => format!("[{host}]:{port}"),
         (host, port) => format!("{host}:{port}"),
     }
 }
 
-fn truncate_name(name: &str) -> String {
-    name[..name.floor_char_boundary(NAME_MAX)].to_owned()
+/// Returns a name as it is stored and compared.
+fn stored_name(name: &str) -> String {
+    truncate(name, NAME_MAX, Keep::Start).to_owned()
 }
 
 fn hash(value: &(impl Serialize + ?Sized)) -> u32 {

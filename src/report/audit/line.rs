@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use quorate_base::plain_text::is_control;
+use quorate_cluster::text::abbreviate;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -110,12 +111,11 @@ fn is_zero(number: &u64) -> bool {
 impl AuditLine {
     /// Serializes the entry as a single line with no trailing newline.
     pub fn to_json(&self) -> String {
-        let truncate = |text: &str, max| text.chars().take(max).collect::<String>();
         let line = Self {
-            task: self.task.as_deref().map(|task| truncate(task, TEXT_MAX)),
-            token: self.token.as_deref().map(|token| truncate(token, TEXT_MAX)),
-            error: self.error.as_deref().map(|error| truncate(error, ERROR_MAX)),
-            method: truncate(&self.method, TEXT_MAX),
+            task: self.task.as_deref().map(|task| abbreviate(task, TEXT_MAX)),
+            token: self.token.as_deref().map(|token| abbreviate(token, TEXT_MAX)),
+            error: self.error.as_deref().map(|error| abbreviate(error, ERROR_MAX)),
+            method: abbreviate(&self.method, TEXT_MAX),
             ..self.clone()
         };
         // Plain data: this cannot fail; if it did, the line would say so.

@@ -1,6 +1,7 @@
 //! The content of a notification.
 
 use quorate_base::plain_text;
+use quorate_cluster::text::{Keep, truncate};
 use serde::Serialize;
 
 use super::{Format, Kind};
@@ -134,7 +135,7 @@ fn cut(text: String, max: usize) -> String {
     if text.len() <= max {
         return text;
     }
-    let start = &text[..text.floor_char_boundary(max.saturating_sub('…'.len_utf8()))];
+    let start = truncate(&text, max.saturating_sub('…'.len_utf8()), Keep::Start);
     let open_entity = start.rsplit_once('&').filter(|(_, entity)| !entity.contains(';'));
     format!("{}…", open_entity.map_or(start, |(before, _)| before))
 }

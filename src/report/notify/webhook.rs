@@ -8,6 +8,7 @@ use quorate_base::http_client::{self, RenewingClient, SetupError};
 use quorate_base::secret::SecretString;
 use quorate_base::tls::{self, CaSource};
 use quorate_cluster::collections::Sort as _;
+use quorate_cluster::text::{abbreviate, one_line};
 use quorate_core::definition::spec::REDACTED;
 use reqwest::StatusCode;
 
@@ -62,7 +63,7 @@ pub(super) async fn post(
         bytes.extend_from_slice(&chunk);
     }
     let text = redact_url(&String::from_utf8_lossy(&bytes), url.expose());
-    let excerpt: String = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(RESPONSE_MAX).collect();
+    let excerpt = abbreviate(&one_line(&text), RESPONSE_MAX);
     let reason =
         format!("the webhook returned {status}{}{excerpt}{proxy_note}", if excerpt.is_empty() { "" } else { ": " });
     Err(DeliveryError { reason, is_permanent: is_permanent(status) })

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::clock;
+use quorate_cluster::text::{Keep, truncate};
 use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::spec::Work;
@@ -371,7 +372,7 @@ fn outcome_line(outcome: &Outcome) -> String {
     const MAX: usize = 400;
     let with_label = |label: &str, reason: &str| {
         let first_line = reason.trim().lines().next().unwrap_or_default();
-        let first_line = &first_line[..first_line.floor_char_boundary(MAX)];
+        let first_line = truncate(first_line, MAX, Keep::Start);
         if first_line.starts_with(label) { first_line.to_owned() } else { format!("{label}: {first_line}") }
     };
     match outcome {

@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::list;
 use quorate_core::plan::first_run::{changed_by_module_path, deleted_resources};
 use quorate_core::records::{LAST_APPLY, LastApply};
 use quorate_core::task::Inputs;
@@ -102,10 +103,7 @@ impl<'a> FirstRunCheck<'a> {
 
     fn require_approval(&self, verb: &str, resources: &BTreeSet<&str>, reason: &str) -> String {
         let run = self.workspace.run;
-        let mut resource_list = resources.iter().take(LISTED_RESOURCES_MAX).copied().collect::<Vec<_>>().join(", ");
-        if resources.len() > LISTED_RESOURCES_MAX {
-            resource_list = format!("{resource_list} and {} more", resources.len() - LISTED_RESOURCES_MAX);
-        }
+        let resource_list = list(resources, LISTED_RESOURCES_MAX);
         let text =
             run.mask().redact_text(&format!("the first run on {} would {verb} {resource_list} {reason}", run.me));
         warn!(task = run.start.task.as_str(), "{text}");

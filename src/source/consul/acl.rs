@@ -8,6 +8,7 @@ mod rules;
 
 use std::fmt;
 
+use quorate_cluster::text;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -168,9 +169,5 @@ fn reports_acls_disabled(status: StatusCode, body: &[u8]) -> bool {
 }
 
 pub(super) fn format_permissions(permissions: &[Permission]) -> String {
-    let mut names: Vec<String> = permissions.iter().take(LISTED_MAX).map(ToString::to_string).collect();
-    if permissions.len() > LISTED_MAX {
-        names.push(format!("and {} more", permissions.len() - LISTED_MAX));
-    }
-    names.join(", ")
+    text::list(permissions, LISTED_MAX)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use quorate_base::plain_text::is_control;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text::{abbreviate, one_line};
 use quorate_core::definition::Instance;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -191,9 +192,7 @@ impl Check {
 
 /// Shortens text that anyone who registers a check can choose, to one line without control characters.
 fn quote(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || is_control(c)).filter(|word| !word.is_empty());
-    let line = words.collect::<Vec<_>>().join(" ");
-    line.char_indices().nth(QUOTED_MAX).map_or_else(|| line.clone(), |(end, _)| format!("{}…", &line[..end]))
+    abbreviate(&one_line(&text.replace(is_control, " ")), QUOTED_MAX)
 }
 
 /// Parses the instances of a service, each with a description of its checks that are not passing.

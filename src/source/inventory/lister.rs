@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use quorate_cluster::text::{Keep, one_line, truncate};
 use quorate_core::definition::{Instance, PodEndpoints, QueryFault, duration};
 use tokio_util::sync::DropGuard;
 
@@ -137,15 +138,14 @@ impl Failure {
         if !self.excerpt.is_empty() && !line.is_empty() {
             self.excerpt.push_str(": ");
         }
-        self.excerpt.push_str(&line[..line.floor_char_boundary(EXCERPT_MAX)]);
+        self.excerpt.push_str(truncate(&line, EXCERPT_MAX, Keep::Start));
         self
     }
 
     /// Adds the end of a program's standard error.
     #[must_use]
     pub fn with_output_tail(self, text: &str) -> Self {
-        let line = one_line(text);
-        self.with_output(&line[line.ceil_char_boundary(line.len().saturating_sub(EXCERPT_MAX))..])
+        self.with_output(truncate(&one_line(text), EXCERPT_MAX, Keep::End))
     }
 
     /// Adds the delay that the server requested, if any.
@@ -167,10 +167,6 @@ impl fmt::Display for Failure {
         let separator = if self.excerpt.is_empty() { "" } else { ": " };
         write!(f, "{}{separator}{}", self.fault, self.excerpt)
     }
-}
-
-fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Applies the inventory's `timeout` to the requests to `server`.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::text::{Keep, truncate};
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::revision::ModuleSnapshot;
 use quorate_terraform::binary::BinaryError;
@@ -216,11 +217,8 @@ impl<'a> Preparation<'a> {
         let error_text = message.split_once("Error: ").map_or(&*message, |(_, error)| error).replacen("\n\n", ". ", 1);
         let line = error_text.split_whitespace().collect::<Vec<_>>().join(" ");
         // Truncate at a word boundary, so that credentials in a URL are still recognized.
-        let end = if line.len() > ERROR_MAX {
-            line[..line.floor_char_boundary(ERROR_MAX)].rfind(' ')
-        } else {
-            Some(line.len())
-        };
+        let end =
+            if line.len() > ERROR_MAX { truncate(&line, ERROR_MAX, Keep::Start).rfind(' ') } else { Some(line.len()) };
         Err(PrepareError::Init(
             end.filter(|end| *end > 0).map_or_else(|| result.status.to_string(), |end| line[..end].to_owned()),
         ))
