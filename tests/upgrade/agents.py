@@ -200,6 +200,12 @@ high_availability {{
         require(done.returncode == 0, f"the data directory of {self.id} can be read: {done.stderr}")
         return int(json.loads(done.stdout)["cluster_version"])
 
+    def replica(self) -> bytes:
+        """The registers that this agent stores: a snapshot without its header and its hashes (docs/internals/storage.md)."""
+        snapshot = self.expect("GET", "/v1/snapshot?stale=true").body
+        header_end = 16 + int.from_bytes(snapshot[12:16], "big")
+        return snapshot[header_end + 32 : -32]
+
     def events(self, task: str) -> list[dict[str, Any]]:
         """The newest five."""
         events: list[dict[str, Any]] = self.get(f"/v1/status/tasks/{task}?include=events")[task].get("events") or []
@@ -287,12 +293,7 @@ class Site:
 
         def leads() -> bool:
             leader = self.leader()
-            if leader is not agent and self.leadership == "alive":
-                # This mode rejects `step-down`.
-                leader.stop()
-                self.leader()
-                leader.start(leader.program)
-            elif leader is not agent:
+            if leader is not agent:
                 leader.request("POST", "/v1/cluster/step-down")
             return leader is agent
 

@@ -2,7 +2,8 @@
 
     rolling.py OLD NEW [MODE...]
 
-The modes are `newest` (no pin while an agent runs the release), `pinned` (at the lowest cluster version, until the last upgrade) and `alive` (`leadership = "alive"`).
+The modes are `newest` (no pin while an agent runs the release), `pinned` (at the release's cluster version from before the first
+upgrade, as docs/upgrading.md advises for a downgrade) and `alive` (`leadership = "alive"`).
 After each step it checks that no acknowledged change, event or state is lost, that no two runs overlapped, that the module did not run
 again, and that no agent takes the equal files for different ones. Needs Terraform or OpenTofu.
 """
@@ -13,13 +14,17 @@ import itertools
 import signal
 import sys
 import threading
+from functools import partial
 from pathlib import Path
 
-from agents import LOWEST_VERSION, Agent, CheckError, Site, api_task, command_task, require, terraform_state, until
+from agents import Agent, CheckError, Site, api_task, command_task, require, terraform_state, until
 from servers import serve_states
 from stored import module_task, write_module
 
 MODES = ["newest", "pinned", "alive"]
+
+#: The highest cluster version that the release supports.
+RELEASE_VERSION = 13
 
 #: Notes the epoch of each run, and whether another run still has the lock.
 BEAT = "exec 9>$HOME/lock; flock -n 9 || echo $QUORATE_EPOCH >>$HOME/overlaps; echo $QUORATE_EPOCH >>$HOME/beats; sleep 0.4"
@@ -62,6 +67,10 @@ class Clients(threading.Thread):
         return all(found.get(name, "absent") in possible for name, possible in self.possible.items())
 
 
+def have_same_data(one: Agent, other: Agent) -> bool:
+    return one is other or one.replica() == other.replica()
+
+
 class Trial:
     def __init__(self, site: Site, old: Path, new: Path, mode: str) -> None:
         self.site, self.old, self.new, self.mode = site, old, new, mode
@@ -75,19 +84,19 @@ class Trial:
         a1, a2, a3 = site.agents
         self.bootstrap()
         version = a1.cluster_version()["version"]
-        require(self.mode != "pinned" or version == LOWEST_VERSION, f"the pin holds: {version}")
+        require(self.mode != "pinned" or version == RELEASE_VERSION, f"the pin holds: {version}")
         self.clients.start()
-        self.check("all old", site.lead(a1))
+        self.check("all old", self.lead(a1))
 
         self.check("one new follower", self.replace(a3, new))
         self.check("two new followers", self.replace(a2, new))
-        self.check("a new leader", site.lead(a2))
+        self.check("a new leader", self.lead(a2))
         self.cancel_a_run(a2)
-        self.check("the old leader again", site.lead(a1))
+        self.check("the old leader again", self.lead(a1))
         self.check("the old leader is killed", self.kill(a1))
-        site.lead(a2)
+        self.lead(a2)
         self.kill(a2)
-        self.check("the new leader is killed", site.lead(a1))
+        self.check("the new leader is killed", self.lead(a1))
 
         # Only a pin allows the downgrade. One agent that has it holds the version back.
         site.in_cluster = f"version = {version}"
@@ -117,7 +126,7 @@ class Trial:
             + 'access { default = "read" }\n'
         )
         if self.mode == "pinned":
-            site.in_cluster = f"version = {LOWEST_VERSION}"
+            site.in_cluster = f"version = {RELEASE_VERSION}"
         elif self.mode == "alive":
             site.leadership = "alive"
             site.configuration += serve_states(site)
@@ -132,13 +141,43 @@ class Trial:
         agent.start(program)
         return self.site.leader()
 
+    def stop(self, agent: Agent, how: signal.Signals = signal.SIGTERM) -> None:
+        """Stops an agent while the clients write, unless it leads in `alive` mode.
+
+        In that mode a successor leads with the data that it has (I4 of docs/internals/protocol.md does not hold), and a restarted
+        follower is ready before it has fetched what it missed. So the followers must first have all that the leader stores.
+        """
+        if self.site.leadership == "quorum" or agent is not self.site.leader():
+            agent.stop(how)
+            return
+        with self.clients.pause:
+            for follower in self.site.running():
+                until(f"{follower.id} to have the data of {agent.id}", partial(have_same_data, agent, follower))
+            agent.stop(how)
+
+    def lead(self, agent: Agent) -> Agent:
+        """Makes this agent the leader. `alive` mode rejects `step-down`, so other leaders are restarted."""
+        if self.site.leadership == "quorum":
+            return self.site.lead(agent)
+
+        def leads() -> bool:
+            leader = self.site.leader()
+            if leader is not agent:
+                self.stop(leader)
+                self.site.leader()
+                leader.start(leader.program)
+            return leader is agent
+
+        until(f"{agent.id} to lead", leads)
+        return agent
+
     def replace(self, agent: Agent, program: Path) -> Agent:
-        agent.stop()
+        self.stop(agent)
         return self.start(agent, program)
 
     def kill(self, agent: Agent) -> Agent:
         """Kills an agent, and starts it again when another one leads."""
-        agent.stop(signal.SIGKILL)
+        self.stop(agent, signal.SIGKILL)
         self.site.leader()
         return self.start(agent, agent.program)
 
