@@ -73,9 +73,6 @@ pub struct MemberHealth {
     /// Whether the agent's disk finishes its writes, but slowly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slow_disk: bool,
-    /// Always `true`. A leader on release 0.8.0 ignores [`Drawbacks`] without it.
-    #[serde(default)]
-    pub breaks_ties: bool,
     /// The binary's commit. Absent if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -234,7 +231,6 @@ impl MemberHealthService {
             certificate_expiry: self.metrics.api_certificate().map(|validity| validity.not_after),
             registration_warning: self.registration_warning.borrow().clone(),
             slow_disk: self.views.borrow().has_slow_disk,
-            breaks_ties: true,
             commit: quorate_base::build_commit::current().map(str::to_owned),
             health_report: self.health_report.borrow().clone(),
         }

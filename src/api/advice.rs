@@ -41,7 +41,7 @@ pub fn obstacle_body(task: &str, obstacle: &Obstacle, next: Option<&Next>) -> Ob
         command: obstacle.command().map(str::to_owned),
         chosen: obstacle.is_intentional(),
         suggests_rollback: obstacle.suggests_rollback,
-        advice: Some(advice(task, obstacle, &Next::for_obstacle(obstacle, next))),
+        advice: advice(task, obstacle, &Next::for_obstacle(obstacle, next)),
     }
 }
 

@@ -54,8 +54,7 @@ use self::server::listen::Listener;
 use self::server::{guard, respond};
 pub use self::server::{listen, tls};
 
-/// With this request header, a caller on the admin socket has only the permissions of its token. The response repeats
-/// the header, which the CLI of 0.8.0 requires before it uses the socket with a token.
+/// With this request header, a caller on the admin socket has only the permissions of its token.
 pub const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
 
 /// How a follower handles requests that only the leader can handle.

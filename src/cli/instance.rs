@@ -145,7 +145,7 @@ fn details(task: &InstanceTask, now: LocalTime) -> Vec<String> {
     let mut details: Vec<String> = task.excluded.iter().cloned().collect();
     let next = task.next.iter().filter_map(|next| Some((next.cause.as_ref()?, next.advice())));
     let next = next.filter(|(cause, _)| task.obstacles.iter().all(|obstacle| obstacle.name != **cause));
-    let obstacles = task.obstacles.iter().map(|obstacle| (&obstacle.name, obstacle.advice(task.next.as_ref())));
+    let obstacles = task.obstacles.iter().map(|obstacle| (&obstacle.name, obstacle.advice.clone()));
     let mut commands = Vec::new();
     for (name, mut advice) in next.chain(obstacles) {
         let when = advice.when.as_ref().map(|when| format!(" ({} at {})", when.label, time::display(&when.at, now)));

@@ -79,7 +79,7 @@ impl Force {
         let Some(window) = find(&[ObstacleKind::Window, ObstacleKind::Paused]) else { return String::new() };
         let lines = std::iter::once(window).chain(find(&[ObstacleKind::Held])).flat_map(|obstacle| {
             let head = format!("The run is waiting ({})", obstacle.name);
-            sync::format_advice(&head, &task.advice_for(obstacle), WIDTH - 4, LocalTime::now())
+            sync::format_advice(&head, &obstacle.advice, WIDTH - 4, LocalTime::now())
         });
         format!("    {}\n", lines.collect::<Vec<_>>().join("\n    "))
     }

@@ -7,7 +7,8 @@ use super::{FakeApi, answers, cluster, code, stdout, tasks};
 
 fn problems() -> Value {
     let subject = json!({"kind": "cluster", "name": ""});
-    json!([{"kind": "new-kind", "severity": "new-severity", "subject": subject, "text": "new-problem", "group": 0}])
+    let advice = json!({"reason": "new-problem", "steps": []});
+    json!([{"kind": "new-kind", "severity": "new-severity", "subject": subject, "text": "new-problem", "advice": advice, "group": 0}])
 }
 
 fn later_cluster() -> Value {
@@ -24,7 +25,10 @@ fn later_tasks() -> Value {
     task["activity"] = json!({"state": "new-activity"});
     task["sync"] = json!({"state": "new-sync", "needs_person": false, "overdue": false});
     task["summary"] = json!({"status": "new-summary", "reason": "a reason"});
-    task["obstacles"] = json!([{"name": "new-obstacle", "text": "a text", "ends": "new-end", "chosen": false}]);
+    let step = json!({"label": "a label", "command": "a command", "effect": "new-effect"});
+    let advice = json!({"reason": "a text", "cause": "new-obstacle", "steps": [step]});
+    task["obstacles"] =
+        json!([{"name": "new-obstacle", "text": "a text", "advice": advice, "ends": "new-end", "chosen": false}]);
     task["events"] = json!([{
         "id": "1a2b", "success": false, "outcome": "new-outcome", "start_time": time, "end_time": time,
         "epoch": 7, "trigger": "new-trigger",

@@ -17,7 +17,7 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
     let is_held = problems.iter().flat_map(|it| &it.obstacle).any(|obstacle| obstacle.name == ObstacleKind::Held);
     let holds = task.holds.iter().filter(|it| !is_held || Some(*it) != task.blocking_hold()).map(|it| hold(task, it));
     let needs_operator = |obstacle: &&ObstacleBody| {
-        let has_advice = obstacle.name == ObstacleKind::Guard || task.advice_for(obstacle).command().is_some();
+        let has_advice = obstacle.name == ObstacleKind::Guard || obstacle.advice.command().is_some();
         task.enabled
             && (obstacle.command.is_some() || task.is_accepted_shortage(obstacle))
             && has_advice
@@ -95,7 +95,7 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 fn obstacle_problem(kind: AttentionKind, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
     let is_decision = obstacle.chosen || obstacle.name.has(Tag::Decision) || task.is_accepted_shortage(obstacle);
     let hold = task.blocking_hold().filter(|_| obstacle.name == ObstacleKind::Held);
-    let advice = task.advice_for(obstacle);
+    let advice = obstacle.advice.clone();
     let next = task.next.clone().filter(|next| next.cause == advice.cause);
     let problem = ProblemBody {
         kind: kind.into(),

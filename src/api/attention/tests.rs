@@ -133,6 +133,7 @@ fn list(vitals: &Value, tasks: &[Value]) -> Vec<ProblemBody> {
 
 /// Returns a task that is out of sync because of its first obstacle.
 fn task(name: &str, obstacles: &[Value]) -> Value {
+    let obstacles: Vec<Value> = obstacles.iter().cloned().map(with_advice).collect();
     let reason = &obstacles[0];
     json!({
         "name": name, "status": "successful", "enabled": true, "activity": {"state": "idle"}, "source": "",
@@ -142,11 +143,20 @@ fn task(name: &str, obstacles: &[Value]) -> Value {
     })
 }
 
+/// Adds advice that repeats an obstacle's text and command.
+fn with_advice(mut obstacle: Value) -> Value {
+    let step = |command| json!({"label": "To continue", "command": command, "effect": "resolve"});
+    let steps = Vec::from_iter(obstacle.get("command").map(step));
+    obstacle["advice"] = json!({"reason": obstacle["text"], "cause": obstacle["name"], "steps": steps});
+    obstacle
+}
+
 fn window() -> Value {
     json!({"name": "window", "text": "it is closed", "ends": "at", "chosen": true})
 }
 
 fn by_person(name: &str, task: &str) -> Value {
+    let flag = if name == "guard" { "-override-guard " } else { "" };
     json!({"name": name, "text": format!("{name} stops '{task}'"), "ends": "by-person",
-           "command": format!("quorate task run {task}"), "chosen": false})
+           "command": format!("quorate task run {flag}{task}"), "chosen": false})
 }

@@ -1,10 +1,10 @@
 //! The advice for an obstacle or a problem, which clients only print.
 
-use quorate_core::task::{ObstacleKind, Tag};
+use quorate_core::task::ObstacleKind;
 use serde::{Deserialize, Serialize};
 
+use super::NextBody;
 use super::open_enum::{OpenEnum, api_enum};
-use super::{NextBody, ObstacleBody};
 
 /// What to tell an operator about an obstacle or a problem.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,54 +73,23 @@ impl AdviceBody {
     pub fn command(&self) -> Option<&str> {
         self.steps.iter().find(|step| step.effect != StepEffect::Inspect).map(|step| step.command.as_str())
     }
+}
 
-    /// Builds advice from the documented fields, because a leader on 0.8.0 sends none.
-    pub fn from_fields(
-        cause: Option<&OpenEnum<ObstacleKind>>,
-        text: &str,
-        until: Option<&String>,
-        command: Option<&String>,
-    ) -> Self {
-        let step = |command: &String| match cause.and_then(OpenEnum::known) {
-            // On 0.8.0, `task run` needs no flag to override a guard.
-            Some(ObstacleKind::Guard) if !command.contains(" -override-guard ") => {
-                let command = command.replacen("task run ", "task run -override-guard ", 1);
-                StepBody::new(StepEffect::Override, "To override it", command)
-            }
+impl NextBody {
+    /// Returns this step as advice, for a cause that is not among the obstacles of a response.
+    pub fn advice(&self) -> AdviceBody {
+        let step = |command| match self.cause.as_ref().and_then(OpenEnum::known) {
             Some(ObstacleKind::Guard | ObstacleKind::Window) => {
                 StepBody::new(StepEffect::Override, "To override it", command)
             }
             _ => StepBody::new(StepEffect::Resolve, "To continue", command),
         };
-        Self {
-            reason: text.to_owned(),
+        AdviceBody {
+            reason: self.text.clone(),
             detail: None,
-            cause: cause.cloned(),
-            when: until.map(|at| WhenBody { label: "continues".to_owned(), at: at.clone() }),
-            steps: Vec::from_iter(command.map(step)),
-        }
-    }
-}
-
-impl NextBody {
-    /// Returns this step as advice, for a cause that has none.
-    pub fn advice(&self) -> AdviceBody {
-        AdviceBody::from_fields(self.cause.as_ref(), &self.text, self.at.as_ref(), self.command.as_ref())
-    }
-}
-
-impl ObstacleBody {
-    /// Returns the advice. `next` is the task's next step, which has the better `text` and `command` if there is none.
-    pub fn advice(&self, next: Option<&NextBody>) -> AdviceBody {
-        let name = Some(&self.name);
-        let is_refused = |cause: &OpenEnum<_>| cause.has(Tag::RefusesRuns) && self.name.has(Tag::AsksForRun);
-        match (&self.advice, next) {
-            (Some(advice), _) => advice.clone(),
-            (None, Some(next)) if next.cause.as_ref() == name => next.advice(),
-            (None, Some(next)) if next.cause.as_ref().is_some_and(is_refused) => {
-                AdviceBody::from_fields(name, &self.text, None, None)
-            }
-            (None, _) => AdviceBody::from_fields(name, &self.text, self.until.as_ref(), self.command.as_ref()),
+            cause: self.cause.clone(),
+            when: self.at.clone().map(|at| WhenBody { label: "continues".to_owned(), at }),
+            steps: Vec::from_iter(self.command.as_ref().map(step)),
         }
     }
 }

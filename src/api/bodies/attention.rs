@@ -32,9 +32,8 @@ pub struct ProblemBody {
     /// The command that fixes the problem. Uppercase words are placeholders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
-    /// What to tell an operator. `text` and `command` repeat parts of it. Absent if the agent has release 0.8.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub advice: Option<AdviceBody>,
+    /// What to tell an operator. `text` and `command` repeat parts of it.
+    pub advice: AdviceBody,
     /// When the problem started, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
@@ -183,18 +182,14 @@ impl ProblemBody {
     /// Sets the advice, and the fields that are rendered from it.
     #[must_use]
     pub fn with_advice(self, advice: AdviceBody) -> Self {
-        Self { text: advice.reason.clone(), command: advice.command().map(str::to_owned), advice: Some(advice), ..self }
+        Self { text: advice.reason.clone(), command: advice.command().map(str::to_owned), advice, ..self }
     }
 
     /// Adds the step that fixes the problem.
     #[must_use]
     pub fn with_step(self, label: impl Into<String>, command: impl Into<String>) -> Self {
-        let advice = AdviceBody { steps: vec![StepBody::new(StepEffect::Resolve, label, command)], ..self.advice() };
+        let advice =
+            AdviceBody { steps: vec![StepBody::new(StepEffect::Resolve, label, command)], ..self.advice.clone() };
         self.with_advice(advice)
-    }
-
-    /// Returns the advice.
-    pub fn advice(&self) -> AdviceBody {
-        self.advice.clone().unwrap_or_else(|| AdviceBody::from_fields(None, &self.text, None, self.command.as_ref()))
     }
 }

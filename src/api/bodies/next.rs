@@ -61,17 +61,12 @@ impl ClusterTaskBody {
         is_in_sync && obstacle.name == ObstacleKind::Guard && obstacle.command.is_none()
     }
 
-    /// Returns [the advice](ObstacleBody::advice) for one of this task's obstacles.
-    pub fn advice_for(&self, obstacle: &ObstacleBody) -> AdviceBody {
-        obstacle.advice(self.next.as_ref())
-    }
-
     /// Returns the advice for the obstacle that decides the task's next step.
     pub fn next_advice(&self) -> Option<AdviceBody> {
         let next = self.next.as_ref().filter(|next| next.cause.is_some())?;
         let mut obstacles = self.obstacles.iter().chain(self.sync.iter().flat_map(|sync| &sync.reason));
         let cause = obstacles.find(|obstacle| next.cause.as_ref() == Some(&obstacle.name));
-        Some(cause.map_or_else(|| next.advice(), |obstacle| self.advice_for(obstacle)))
+        Some(cause.map_or_else(|| next.advice(), |obstacle| obstacle.advice.clone()))
     }
 
     /// Returns the hold that the obstacle `held` describes.

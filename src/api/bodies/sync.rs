@@ -56,7 +56,6 @@ pub struct ObstacleBody {
     /// Whether the task's latest revision is the likely cause, so that a rollback may help.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suggests_rollback: bool,
-    /// What to tell an operator, given the task's other obstacles. Absent if the leader has release 0.8.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub advice: Option<AdviceBody>,
+    /// What to tell an operator, given the task's other obstacles.
+    pub advice: AdviceBody,
 }

@@ -22,7 +22,7 @@ use crate::handlers::query::values;
 use crate::handlers::refusal;
 use crate::handlers::time::rfc3339;
 use crate::routes::{Handler, Operation, StreamKind};
-use crate::{ApiContext, USE_TOKEN_HEADER, ui};
+use crate::{ApiContext, ui};
 
 /// A streamed body that replaces a response's buffered body.
 enum StreamedBody {
@@ -91,9 +91,6 @@ async fn serve(http: HttpRequest, mut payload: web::Payload, context: web::Data<
         body::discard(payload, operation.route.body_limits).await;
     }
     let mut builder = write_head(&response);
-    if context.is_admin_socket && !caller::is_local_administrator(&http, &context) {
-        builder.insert_header((USE_TOKEN_HEADER, "true"));
-    }
     match streamed_body {
         StreamedBody::Stream(stream) => builder.streaming(stream.into_stream(request_guard)),
         StreamedBody::Snapshot(download) => builder.body(download.into_body(request_guard)),

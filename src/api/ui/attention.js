@@ -18,7 +18,7 @@ export async function fetchProblems(query, signal) {
   // A problem's buttons depend on the permissions.
   if (body?.problems.some(({ subject }) => subject.kind === "task")) await permissions(signal);
   if (error?.status === 0 || error?.status === 401) throw error;
-  return body?.problems ?? [{ kind: "problems", subject: { kind: "cluster" }, text: `failed to load: ${error.message}` }];
+  return body?.problems ?? [{ kind: "problems", subject: { kind: "cluster" }, text: `failed to load: ${error.message}`, advice: { steps: [] } }];
 }
 
 /** The most urgent problem of each subject of this kind, by name. */

@@ -68,7 +68,7 @@ function latestRuns(tasks) {
 function unlistedProblems(problems, tasks) {
   const listed = worstOf("task", problems);
   return tasks.filter((task) => statusOf(task).needsAttention && !listed.has(task.name))
-    .map(({ name, summary: { status, reason, error } }) => ({ kind: "status", subject: { kind: "task", name }, text: reason, error, group: `${status} ${reason} ${error}` }))
+    .map(({ name, summary: { status, reason, error } }) => ({ kind: "status", subject: { kind: "task", name }, text: reason, advice: { reason, steps: [] }, error, group: `${status} ${reason} ${error}` }))
     .sort((one, other) => one.group.localeCompare(other.group));
 }
 

@@ -32,20 +32,16 @@ export const triggerText = (trigger) => (TRIGGER_NOTES.has(trigger) ? `${trigger
 
 export const isBehind = (task) => task.sync?.state === "behind";
 
-/** Returns the advice for an obstacle or a problem. A leader on 0.8.0 sends only the documented fields. */
-export const adviceOf = ({ advice, text, until, command }) => advice
-  ?? { reason: text, when: until && { label: "continues", at: until }, steps: command ? [{ label: "To continue", command }] : [] };
-
 /** Renders an obstacle's reason, followed by its name and times. `since` is when the task went out of sync. */
 export function obstacleText(obstacle, since) {
-  const { reason, when } = adviceOf(obstacle);
+  const { reason, when } = obstacle.advice;
   return [withCode(reason), subline(
     since ? ["Out of sync for ", relativeTime(since, "for"), ` (${obstacle.name})`] : `Obstacle: ${obstacle.name}`,
     when && [` · ${when.label} `, relativeTime(when.at)])];
 }
 
 /** Renders the steps for an obstacle or a problem. */
-export const stepList = (of) => adviceOf(of).steps.map(({ label, command }) => h("div", {}, h("span", { class: "hint" }, withCode(`${label}: `)), commandLine(command)));
+export const stepList = ({ advice }) => advice.steps.map(({ label, command }) => h("div", {}, h("span", { class: "hint" }, withCode(`${label}: `)), commandLine(command)));
 
 export const errorLine = (error) => (error ? h("p", { class: "quote" }, withCallers(stripAnsi(error))) : null);
 

@@ -203,7 +203,7 @@ export function taskPage(name, initialTab, context) {
 
   const act = async (question) => { if (await confirmAndSend(question)) context.refresh(); };
 
-  /** Asks to confirm a run. A leader of 0.8.0 overrides the guard for every request to `run`, so a plain one goes to `retry`. */
+  /** Asks to confirm a run. */
   const runNow = ({ activity }) => act({
     title: `Run ${name} now?`,
     text: activity.state === "running" ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",

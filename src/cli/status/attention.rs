@@ -71,7 +71,7 @@ fn paragraph(problem: &ProblemBody, similar_problems: &[ProblemBody], now: Local
     let since = problem.since.as_deref().and_then(time::parse);
     let age = since.map_or_default(|since| format!(" (for {})", time::format_duration(now.timestamp - since)));
     let mut lines = wrap_text(format!("{subject}{}{age}", problem.text));
-    for step in problem.advice().steps {
+    for step in &problem.advice.steps {
         lines.extend(wrap_text(format!("{}:", step.label)));
         lines.push(clean(&step.command));
     }

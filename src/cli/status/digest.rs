@@ -67,7 +67,7 @@ impl<'a> Digest<'a> {
         let error = failed_run_error(task).filter(|_| has_failed).map(error_summary::summarize);
         // Until its first failing run finishes, only the summary has the cause.
         let error = error.or_else(|| task.summary.error.as_deref().map(clean));
-        let advice: Vec<_> = obstacles.iter().map(|obstacle| (&obstacle.name, task.advice_for(obstacle))).collect();
+        let advice: Vec<_> = obstacles.iter().map(|obstacle| (&obstacle.name, &obstacle.advice)).collect();
         // The advice for a guard includes that for what must clear before it.
         let is_included =
             |name| advice.iter().any(|(other, advice)| *other != name && advice.cause.as_ref() == Some(name));
@@ -195,7 +195,7 @@ impl<'a> Digest<'a> {
         }
         match self.obstacles.first() {
             Some(first) => {
-                let when = task.next_advice().unwrap_or_else(|| task.advice_for(first)).when?;
+                let when = task.next_advice().unwrap_or_else(|| first.advice.clone()).when?;
                 Some(format!("{} in {}", clean(&when.label), remaining(&when.at)?))
             }
             None if !task.enabled || self.status == SummaryStatus::Blocked => None,

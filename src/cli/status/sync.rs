@@ -1,7 +1,7 @@
 //! Renders a task's sync status: since when and why it is out of sync, and how to fix that. The text comes from the
 //! API.
 
-use quorate_api::bodies::{AdviceBody, ClusterTaskBody, NextBody, ObstacleBody, SyncBody, SyncState};
+use quorate_api::bodies::{AdviceBody, ClusterTaskBody, ObstacleBody, SyncBody, SyncState};
 use quorate_core::task::ObstacleKind;
 
 use super::super::color::{Style, clean};
@@ -44,14 +44,14 @@ fn format_since(timestamp: Option<&str>, now: LocalTime) -> String {
 }
 
 /// Explains why a task is out of sync, in lines of this width.
-pub(in crate::cli) fn explain(sync: &SyncBody, next: Option<&NextBody>, width: usize, now: LocalTime) -> Vec<String> {
+pub(in crate::cli) fn explain(sync: &SyncBody, width: usize, now: LocalTime) -> Vec<String> {
     let head = format!("behind{}", format_since(sync.since.as_deref(), now));
     match &sync.reason {
         // The text already says that a run is in progress, so the obstacle's name would only repeat it.
         Some(reason) if reason.name == ObstacleKind::Running => {
             wrap::prose(&clean(&format!("{head}: {}", reason.text)), width)
         }
-        Some(reason) => format_advice(&format!("{head} ({})", reason.name), &reason.advice(next), width, now),
+        Some(reason) => format_advice(&format!("{head} ({})", reason.name), &reason.advice, width, now),
         None => vec![clean(&head)],
     }
 }

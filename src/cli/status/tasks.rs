@@ -104,7 +104,7 @@ pub(in crate::cli) fn terminal_table(rows: &[Digest<'_>], verbose_columns: &[Col
 /// Adds a note below the last row that explains why the task is out of sync or waiting.
 pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: LocalTime) {
     if let Some(sync_status) = sync::out_of_sync(task) {
-        table.lines(sync::style(sync_status), sync::explain(sync_status, task.next.as_ref(), WIDTH - 4, now));
+        table.lines(sync::style(sync_status), sync::explain(sync_status, WIDTH - 4, now));
         if let Some(note) = summary::blocked_note(task) {
             table.note(Style::Bad, &note, usize::MAX);
         }

@@ -285,7 +285,7 @@ fn the_consul_witness_is_shown_with_its_current_state() {
 pub(super) fn behind(name: &str, reason: &Value) -> ClusterTaskBody {
     let mut task = sample_tasks().tasks.remove(0);
     let needs_person = reason["ends"] == "by-person";
-    let reason = &serde_json::from_value(reason.clone()).map_or(Value::Null, |reason| json!(with_advice(name, reason)));
+    let reason = if reason.is_null() { Value::Null } else { json!(with_advice(name, reason.clone())) };
     let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});
     (task.name, task.sync) = (name.to_owned(), serde_json::from_value(sync).unwrap());
     task.summary =
@@ -294,7 +294,9 @@ pub(super) fn behind(name: &str, reason: &Value) -> ClusterTaskBody {
 }
 
 /// Attaches the advice that an agent gives for this obstacle.
-fn with_advice(task: &str, body: ObstacleBody) -> ObstacleBody {
+fn with_advice(task: &str, mut fields: Value) -> ObstacleBody {
+    fields["advice"] = json!({"reason": "", "steps": []});
+    let body: ObstacleBody = serde_json::from_value(fields).unwrap();
     let kind = body.name.known().unwrap();
     let obstacle = match (&body.command, &body.until) {
         (Some(command), _) => kind.cleared_by(command, &body.text),
@@ -329,7 +331,7 @@ fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
 fn the_guard_of_a_task_that_is_in_sync_is_shown_without_a_command() {
     let mut task = sample_tasks().tasks.remove(0);
     let guard = json!({"name": "guard", "text": "lower min_instances", "ends": "by-itself", "chosen": false});
-    task.obstacles = vec![serde_json::from_value(guard).unwrap()];
+    task.obstacles = vec![with_advice(&task.name, guard)];
     task.sync = serde_json::from_value(json!({"state": "in-sync", "needs_person": false, "overdue": false})).unwrap();
     let text = piped(vec![task]);
     assert!(text.contains("lower min_instances") && !text.contains("quorate task"), "{text}");
@@ -347,7 +349,7 @@ fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
     for (name, ends) in [("earlier-task", "by-itself"), ("failed", "by-person")] {
         let mut task = behind("lb", &json!({"name": name, "text": "other", "ends": ends, "chosen": false}));
         let cause = json!({"name": "no-executor", "text": "no member matches", "ends": "by-itself", "chosen": false});
-        task.obstacles = vec![serde_json::from_value(cause).unwrap()];
+        task.obstacles = vec![with_advice("lb", cause)];
         task.summary = summary("blocked", "no member matches");
         task.summary.obstacle = Some(task.obstacles[0].name.clone());
         assert_eq!(super::summary::blocked_note(&task).as_deref(), Some("Blocked: no member matches"));

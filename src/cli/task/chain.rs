@@ -27,9 +27,9 @@ pub(super) fn render(chain: &[ChainLink], shown_task: &str, view: View) -> Strin
         if let Some(reason) = link.sync.reason.as_ref().filter(|_| link.name != shown_task) {
             let style = sync::style(&link.sync);
             let error = link.summary.error.as_ref().map_or_default(|error| format!(": {error}"));
-            let advice = reason.advice(link.next.as_ref());
+            let advice = &reason.advice;
             table.note(style, &format!("{}{error}", advice.reason), usize::MAX);
-            table.lines(style, sync::step_lines(&advice));
+            table.lines(style, sync::step_lines(advice));
         }
     }
     format!("\n{}", table.render(view))

@@ -47,7 +47,6 @@ pub(in super::super) struct RunArgs {
 
 impl RunArgs {
     fn endpoint(&self, name: &str) -> Endpoint {
-        // A leader of 0.8.0 overrides the guard for every request to `RUN_TASK`.
         let route = if self.override_guard { RUN_TASK } else { RETRY_TASK };
         self.force.apply_to(route.with_path_param(name).flag("override_guard", self.override_guard))
     }

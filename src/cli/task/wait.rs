@@ -117,7 +117,7 @@ fn pending_lines(body: &WaitBody) -> Vec<String> {
     pending_tasks
         .map(|task| match task.obstacles.first() {
             Some(obstacle) => {
-                format!("task '{}': {} ({})", task.name, task.text, obstacle.advice(task.next.as_ref()).reason)
+                format!("task '{}': {} ({})", task.name, task.text, obstacle.advice.reason)
             }
             None => format!("task '{}': {}", task.name, task.text),
         })
@@ -151,15 +151,9 @@ fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
     for task in body.tasks.iter().filter(|task| !task.done) {
         lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
         // A guard's advice includes that of an obstacle which must clear first.
-        let included =
-            task.obstacles.iter().find_map(|it| it.advice.as_ref()?.cause.as_ref().filter(|cause| **cause != it.name));
+        let included = task.obstacles.iter().find_map(|it| it.advice.cause.as_ref().filter(|cause| **cause != it.name));
         let obstacles = task.obstacles.iter().filter(|it| Some(&it.name) != included).flat_map(|obstacle| {
-            sync::format_advice(
-                &format!("obstacle: {}", obstacle.name),
-                &obstacle.advice(task.next.as_ref()),
-                WIDTH - 8,
-                now,
-            )
+            sync::format_advice(&format!("obstacle: {}", obstacle.name), &obstacle.advice, WIDTH - 8, now)
         });
         let services = task.per_service.lines().into_iter().map(|line| clean(&line));
         lines.extend(obstacles.chain(services).map(|line| format!("    {line}")));

@@ -106,9 +106,8 @@ pub(crate) fn unsupported_cluster(node: &Node, cluster_version: Option<u8>) -> O
     let old_members: Vec<String> = old_members.map(|(id, peer)| format!("{id} has {}", peer.versions.max)).collect();
     (!old_members.is_empty()).then(|| Event::Fatal {
         text: format!(
-            "this release needs cluster version {OLDEST} or later on every running agent, but {}; upgrade all agents, \
-             including this one, to 0.8.0 first and remove any `version` from their `cluster` blocks there, or stop all \
-             agents before you start this release (docs/upgrading.md)",
+            "this release needs cluster version {OLDEST} or later on every running agent, but {}; upgrade through \
+             release 0.9.0 as its manual describes, or stop all agents before you start this release (docs/upgrading.md)",
             old_members.join(", ")
         ),
     })

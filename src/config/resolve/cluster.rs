@@ -139,8 +139,7 @@ fn version(cluster: &RawCluster, problems: &mut Diagnostics) -> u8 {
     if !(OLDEST..=NEWEST).contains(&version.value) {
         let message = format!("cluster `version` must be {OLDEST} to {NEWEST}");
         let help = if version.value < OLDEST {
-            "remove `version`. For a rolling upgrade, first remove it on release 0.8.0 and restart each agent there \
-             (docs/upgrading.md)"
+            "remove `version`. A rolling upgrade from a lower version goes through release 0.9.0 (docs/upgrading.md)"
         } else {
             "use the cluster version of the release that you may downgrade to (docs/upgrading.md), or remove it"
         };

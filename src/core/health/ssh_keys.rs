@@ -68,7 +68,7 @@ impl KeyChecks {
         }
         self.is_inconclusive |= self.of_peers.is_none();
         let of_peers = self.of_peers.as_ref()?;
-        // A key that works without `run_as` also passes the check with it. Agents of 0.8.0 report all keys that way.
+        // A key that works without `run_as` also passes the check with it.
         errors
             .into_iter()
             .find(|(path, _)| [user, KeyUser::Agent].iter().any(|user| of_peers.contains(&user.key(path))))

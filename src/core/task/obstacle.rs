@@ -316,7 +316,7 @@ impl Obstacle {
 /// The command that makes an agent read its configuration files again.
 pub const RELOAD_COMMAND: &str = "quorate reload";
 
-/// Returns the command that runs a task again. Unlike `task run`, it overrides no guard in the CLI of 0.8.0 either.
+/// Returns the command that runs a task again.
 pub fn retry_command(task: &str) -> String {
     format!("quorate task retry {task}")
 }

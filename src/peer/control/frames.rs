@@ -39,9 +39,6 @@ pub(super) enum Frame {
     Abandon(u64),
 }
 
-/// The path that release 0.8.0 requests before it sends a [`Frame::Forward`].
-pub(super) const CALLERS_PATH: &str = "/internal/callers";
-
 /// A request without a caller.
 #[derive(Debug, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]

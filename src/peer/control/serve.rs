@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::frames::{CALLERS_PATH, Frame, next_frame, write_frame};
+use super::frames::{Frame, next_frame, write_frame};
 use super::inbound::InboundSlot;
 use super::{Control, IDLE_TIMEOUT, QUEUE_CAPACITY, RUNS_PATH};
-use crate::api_request::{ApiRequest, ApiResponse, ForwardedRequest};
+use crate::api_request::{ApiRequest, ForwardedRequest};
 use crate::gossip::command::Command;
 use crate::keepalive::set_keepalive;
 
@@ -85,11 +85,6 @@ impl Control {
                 if let Some(from) = *peer {
                     drop(self.shared.handlers.commands.send(Command::Frame { from, bytes }).await);
                 }
-            }
-            Frame::Request(request_id, request) if request.target == CALLERS_PATH => {
-                let response = ApiResponse { status: 200, content_type: String::new(), body: Vec::new() };
-                // The probe is sent only once per connection, so the queue has room unless the connection has closed.
-                drop(responses.try_send(Frame::Response(request_id, response)));
             }
             Frame::Request(request_id, request) => {
                 self.dispatch(request_id, request.into_request(), responses, open_requests).await;

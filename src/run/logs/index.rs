@@ -2,8 +2,8 @@
 //!
 //! Slots are reused, because every deleted register leaves a tombstone.
 //!
-//! The log of the latest repeat that printed anything has a reserved slot, and does not count toward `keep`. It comes first,
-//! so that an older release, to which it is an ordinary log, evicts it before any other.
+//! The log of the latest repeat that printed anything has a reserved slot, and does not count toward `keep`. It comes first
+//! in the stored index.
 
 use std::collections::BTreeSet;
 

@@ -60,7 +60,7 @@ fn steps(row: &Digest<'_>) -> Vec<StepBody> {
     }
     // The status or the pause notice explains these.
     for obstacle in row.obstacles.iter().filter(|it| !it.name.is_any(&[ObstacleKind::Paused, ObstacleKind::Disabled])) {
-        let advice = row.task.advice_for(obstacle);
+        let advice = obstacle.advice.clone();
         let ends_at = advice.when.and_then(|when| time::parse(&when.at));
         let is_distant = ends_at.is_some_and(|at| at - row.now.timestamp > LONG_BACKOFF);
         steps.extend(advice.steps.into_iter().filter(|step| step.effect != StepEffect::Hasten || is_distant));

@@ -145,7 +145,7 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
     }
     match (state, task.obstacles.iter().find(|it| stalls_run(it))) {
         (Some(ActivityState::Idle | ActivityState::Waiting), Some(obstacle)) => {
-            blocked(&sync::with_steps(&task.advice_for(obstacle)))
+            blocked(&sync::with_steps(&obstacle.advice))
         }
         (Some(ActivityState::Idle), None) => blocked(&format!("no run has applied it: quorate task show {name}")),
         _ => Progress::Pending,

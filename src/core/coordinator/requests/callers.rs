@@ -12,6 +12,7 @@ use crate::coordinator::{CallId, ChangeError, ChangeResponse, DeployOutcome, Dep
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
 use crate::registry::Submission;
+use crate::task::AcceptedLoss;
 use crate::task::{Next, Outcome, RunId, RunKind, StartAttempt, TaskError, TaskName};
 
 /// The maximum number of retries for an inspection whose executor rejects it or is lost.
@@ -236,8 +237,10 @@ pub(crate) fn store_request(task: &TaskName, ticket: u64, caller: &Caller, cx: &
     let requested_by = Some(caller.to_stored());
     state.term.entry(task).request_tickets.insert(ticket);
     state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, requested_by })]);
-    // Without this record, a leader of 0.8.0 accepts any loss.
-    state.recorder.write([ACCEPTED_LOSS.put(task, &(ticket, state.tasks.view().accepted_loss(task).clone()))]);
+    let accepted_loss = state.tasks.view().accepted_loss(task);
+    if *accepted_loss != AcceptedLoss::Nothing {
+        state.recorder.write([ACCEPTED_LOSS.put(task, &(ticket, accepted_loss.clone()))]);
+    }
     cx.apply_force(task, ticket);
 }
 

@@ -1,8 +1,7 @@
 //! The two storage formats for instances in the register `progress/<task>`.
 //!
 //! Small lists are stored inline. Large lists are stored as compressed chunks in the `packed` field, because the record
-//! is written twice per run. Version 0.3 does not support that field, so the rest of a packed record marks the
-//! instances as unknown.
+//! is written twice per run. The rest of a packed record has no instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,8 +30,7 @@ struct StoredProgress {
 
 #[derive(Serialize, Deserialize)]
 struct PackedProgress {
-    /// Detects stale data: a leader on an older version leaves `packed` unchanged when it updates the record, so the
-    /// epochs differ.
+    /// Detects stale data: release 0.3 left `packed` unchanged when it updated a record, so the epochs differ.
     epoch: u64,
     #[serde(rename = "basis")]
     provenance: Provenance,
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_leader_ignores_packed_instances_and_its_writes_invalidate_them() {
+    fn packed_instances_of_another_epoch_than_their_record_are_ignored() {
         let mut stored = json!(after_a_failure(3_000));
         assert_eq!(stored["basis"], "restored");
         stored["epoch"] = 2.into();
