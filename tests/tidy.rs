@@ -66,6 +66,7 @@ const CORE: &[(&str, &[&str])] = &[
     ),
     ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
     ("attempt", &["definition", "delegation", "plan", "records", "revision", "task"]),
+    ("version_13", &["cluster", "definition", "delegation", "state", "task"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",

@@ -24,7 +24,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const SUPPORTED: Self = Self { min: 11, max: 13 };
+    pub const SUPPORTED: Self = Self { min: 11, max: 14 };
 }
 
 /// The role of an agent. A restart may change it. No safety rule depends on it.

@@ -14,11 +14,13 @@ use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
+use quorate_core::definition::Limit;
 use quorate_core::health::{
     BlockedTasks, CheckFailures, ConfigReport, Drawbacks, Eligibility, EligibilityReport, MemberReport, Outages,
     PolledMember, StandbyReport,
 };
 use quorate_core::task::TaskName;
+use quorate_core::version_13;
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
@@ -27,7 +29,6 @@ use quorate_proto::{Epoch, MemberId};
 use quorate_report::health::Health;
 use quorate_report::metrics::text::MetricsText;
 use quorate_run::revisions::LocalFilesReport;
-use quorate_source::limit::Limit;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
@@ -97,6 +98,9 @@ pub struct MemberHealth {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "cannot_work")]
     pub failed_checks: BTreeMap<String, String>,
+    /// The limits that made some of those checks fail. Absent below version 14: see [`Self::limits`].
+    #[serde(default)]
+    pub limits: Option<BTreeMap<String, Limit>>,
     /// The tasks prepared for standby. Absent if the agent prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyReport>,
@@ -115,11 +119,15 @@ pub struct MemberHealth {
 }
 
 impl MemberHealth {
+    /// Returns the limits that made checks fail, by check name.
+    pub fn limits(&self) -> BTreeMap<String, Limit> {
+        self.limits.clone().unwrap_or_else(|| version_13::limits(&self.failed_checks))
+    }
+
     /// Returns what the leader needs from a member's response.
     fn into_polled(self, role: AgentRole) -> PolledMember {
-        let Self { eligibility, blocked, failed_checks, report, fails_readiness, slow_disk, .. } = self;
-        let failed_checks = failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str()));
-        let failures = CheckFailures::classify(failed_checks, |error| Limit::from_error(error).is_some());
+        let failures = CheckFailures::new(self.failed_checks.keys().map(String::as_str), &self.limits());
+        let Self { eligibility, blocked, report, fails_readiness, slow_disk, .. } = self;
         let drawbacks = Drawbacks { has_slow_disk: slow_disk, ..Drawbacks::default() };
         let outages = report.shortfalls.is_some().then_some(self.outages);
         let eligibility = (role == AgentRole::Agent).then_some(EligibilityReport {
@@ -218,6 +226,7 @@ impl MemberHealthService {
             missing_blocks: findings.missing_blocks().cloned(),
             outages: findings.outages().clone(),
             failed_checks: failed_checks.collect_map(),
+            limits: Some(findings.limits()),
             standby: findings.standby().cloned(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
@@ -298,5 +307,23 @@ impl MemberHealthService {
         let request = ApiRequest::from_member(local_id, "GET", PATH, Vec::new());
         let response = self.control.request(member.gossip_addr, request, timeout).await?;
         (response.status == 200).then(|| serde_json::from_slice(&response.body).ok()).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_text_makes_a_limit_only_if_the_member_reports_no_limits() {
+        let hit_limit = |error: &str, limits| {
+            let sent = serde_json::json!({"health_score": 0, "cannot_work": {"consul": error}, "limits": limits});
+            let health: MemberHealth = serde_json::from_value(sent).unwrap();
+            health.into_polled(AgentRole::Agent).eligibility.unwrap().failures.hit_limit
+        };
+        let reset = "cannot reach Consul at c: Connection reset by peer (os error 104)";
+        assert!(hit_limit("other words", serde_json::json!({"consul": "connections"})));
+        assert!(!hit_limit(reset, serde_json::json!({})));
+        assert!(hit_limit(reset, serde_json::Value::Null));
     }
 }

@@ -112,7 +112,7 @@ impl ClusterHistory {
                 // The last leader is retained, because the reason for the next leadership mentions it.
                 if self.leader_since.take().is_some() {
                     self.leader_last_seen = Some(now);
-                    self.end_term(view.reason.clone(), now);
+                    self.end_term(view.reason.to_string(), now);
                 }
             }
         } else if self.leader_since.is_none()
@@ -228,7 +228,7 @@ mod tests {
         let mut history = ClusterHistory::new(true, None);
         let mut see = |epoch: u64, leader: Option<&str>, a1: MemberState| {
             let members = [("a1", a1), ("a2", MemberState::Alive)];
-            let reason = if leader.is_none() { "no majority" } else { "" }.to_owned();
+            let reason = if leader.is_none() { "no majority" } else { "" }.to_owned().into();
             let view = View {
                 observer: id("a2"),
                 leader: leader.map(id),

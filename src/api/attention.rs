@@ -20,8 +20,10 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use quorate_cluster::collections::Sort as _;
 use quorate_cluster::text;
+use quorate_core::definition::Limit;
 use quorate_core::hold::dismiss_command;
 use quorate_core::state::StateSummary;
+use quorate_core::version_13;
 
 pub use self::states::orphaned_states as states_without_task;
 pub use self::zones::needs_definitions;
@@ -126,6 +128,14 @@ fn message_words(problem: &ProblemBody) -> Vec<String> {
     let texts = std::iter::once(&problem.text).chain(&problem.error);
     let words = texts.flat_map(|text| text.split(|it: char| !it.is_alphanumeric() && it != '-' && it != '_'));
     words.filter(|word| *word != problem.subject.name).map(str::to_owned).collect()
+}
+
+/// Returns an error, followed by the advice about the limit that it points to.
+fn with_limit_advice(error: &str, advice: Option<&String>) -> String {
+    match advice.map_or_else(|| version_13::limit(error).map_or_default(Limit::advice), String::as_str) {
+        "" => error.to_owned(),
+        advice => format!("{error}. {advice}"),
+    }
 }
 
 /// Formats names as a truncated list, such as `a, b, c and 40 more`.

@@ -32,6 +32,7 @@ mod log_notice;
 mod manual;
 mod members;
 mod next;
+mod no_leader;
 mod open_enum;
 mod pause;
 mod per_service;
@@ -60,7 +61,7 @@ pub use self::deployments::{
     SentModule, TaskDirectoryBody, TaskHistory,
 };
 pub use self::enums::{ActivityState, RevisionStatus, RunState, SyncState};
-pub use self::errors::{AUDIT_REJECTION, ErrorBody, ErrorCode, Failure};
+pub use self::errors::{ErrorBody, ErrorCause, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::explanation::{Explanation, InstanceMatchBody, InstanceRun, InstanceSource, SearchedSource};
 pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
@@ -74,6 +75,7 @@ pub use self::log_notice::LogMarker;
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::members::{ForceLeaveWanted, Left};
 pub use self::next::NextBody;
+pub use self::no_leader::ClauseBody;
 pub use self::open_enum::{ApiEnum, OpenEnum};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::per_service::PerServiceBody;
@@ -120,6 +122,9 @@ pub struct Cluster {
     /// Why there is no leader, or what bootstrapping is waiting for.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The statements of `reason`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reason_clauses: Vec<ClauseBody>,
     /// Problems that need attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
@@ -422,6 +427,9 @@ pub struct SourceBody {
 pub struct SourceFaultBody {
     /// The human-readable reason.
     pub error: String,
+    /// Which setting to raise if the agent hit a limit, and otherwise empty. Absent if the leader has release 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_advice: Option<String>,
     /// The human-readable queries.
     pub queries: Vec<String>,
     /// The datacenters that the queries name.

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_api::Endpoint;
-use quorate_api::bodies::{ErrorBody, ErrorCode, Failure};
+use quorate_api::bodies::{ErrorBody, ErrorCause, ErrorCode, Failure};
 use quorate_api::endpoints::{GET_EXECUTORS, GET_READY};
 use quorate_base::tls::TlsProblem;
 use quorate_cluster::text::abbreviate;
@@ -279,7 +279,7 @@ impl Client {
             let Err(error) = outcome else { return outcome };
             let is_between_leaders = error.has_code(ErrorCode::NoLeader)
                 || self.can_fail_over()
-                    && (error.is_stopping() || is_read && error.has_code(ErrorCode::OutcomeUnknown));
+                    && (error.has_cause(ErrorCause::Stopping) || is_read && error.has_code(ErrorCode::OutcomeUnknown));
             match error {
                 ClientError::ConnectionRefused(_) | ClientError::Tls(_, TlsProblem::ServerNeedsTls)
                     if self.address.is_default() && self.admin_socket.get().is_none() =>
@@ -322,7 +322,7 @@ impl Client {
     /// Switches agents after an audit rejection, and returns whether it did. Only the agent that receives a request audits
     /// it, so this also helps if the leader rejected it.
     fn fail_over_for_audit(&self, agent: &Connection, error: &ClientError, tried: &mut Vec<usize>) -> bool {
-        error.is_audit_rejection() && self.runtime.block_on(self.agents.find_auditor(agent, tried))
+        error.has_cause(ErrorCause::AuditFailed) && self.runtime.block_on(self.agents.find_auditor(agent, tried))
     }
 
     fn agent(&self) -> &Connection {
@@ -386,13 +386,14 @@ impl Client {
     fn error_response(&self, status: StatusCode, body: &[u8]) -> ClientError {
         let Failure { error, request_id, change } = serde_json::from_slice(body).unwrap_or_else(|_| {
             let message = abbreviate(String::from_utf8_lossy(body).trim(), 300);
-            Failure { error: ErrorBody { message, code: None }, request_id: None, change: None }
+            Failure { error: ErrorBody { message, code: None, cause: None }, request_id: None, change: None }
         });
         let code = error.code_or_default(status.as_u16());
         let message = clean_lines(error.message.trim());
         ClientError::Api {
             status,
             code,
+            cause: error.cause(),
             message,
             request_id,
             hint: self.hint(status),
@@ -431,7 +432,8 @@ mod tests {
         let status = StatusCode::BAD_REQUEST;
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
         let code = quorate_api::bodies::ErrorCode::Invalid;
-        let refusal = ClientError::Api { status, code, message, request_id, hint: String::new(), change: None };
+        let refusal =
+            ClientError::Api { status, code, cause: None, message, request_id, hint: String::new(), change: None };
         assert_eq!(refusal.to_cts_message(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
         assert_eq!(refusal.to_string(), "request returned 400 status code with error: no");
     }

@@ -1,7 +1,6 @@
 //! API client errors and their messages.
 
-use quorate_agent::handle::AgentRequestError;
-use quorate_api::bodies::{AUDIT_REJECTION, ErrorCode};
+use quorate_api::bodies::{ErrorCause, ErrorCode};
 use quorate_base::tls::TlsProblem;
 use reqwest::StatusCode;
 
@@ -54,6 +53,8 @@ pub(super) enum ClientError {
         status: StatusCode,
         /// The machine-readable error code.
         code: ErrorCode,
+        /// Why the agent did nothing, if another agent may serve the request.
+        cause: Option<ErrorCause>,
         /// The error message from the response.
         message: String,
         /// The request ID in the agent's log.
@@ -91,15 +92,9 @@ impl ClientError {
         }
     }
 
-    /// Whether the agent rejected the request because it is shutting down. This error has no dedicated code.
-    pub(super) fn is_stopping(&self) -> bool {
-        matches!(self, Self::Api { message, .. } if *message == AgentRequestError::Stopping.to_string())
-    }
-
-    /// Whether the agent did nothing because it cannot write its required audit trail.
-    pub(super) fn is_audit_rejection(&self) -> bool {
-        self.has_code(ErrorCode::Unavailable)
-            && matches!(self, Self::Api { message, .. } if message.starts_with(AUDIT_REJECTION))
+    /// Whether the agent did nothing for this reason.
+    pub(super) fn has_cause(&self, expected: ErrorCause) -> bool {
+        matches!(self, Self::Api { cause, .. } if *cause == Some(expected))
     }
 
     /// Formats the error as CTS does when it fails to create or delete a task.

@@ -18,6 +18,7 @@ use super::member::{Member, MemberState};
 use super::view::{MemberChange, MemberView, View};
 use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings, tolerance};
 use crate::collections::{Collect as _, Sort as _};
+use crate::no_leader::Reason;
 
 /// The inputs that determine the member list. The cost of comparing them is independent of the cluster size.
 #[derive(Debug, Default)]
@@ -67,15 +68,12 @@ impl Cluster {
     }
 
     /// Explains why there is no leader, or what bootstrap is waiting for. Empty if there is no problem.
-    fn reason(&self, now: Now) -> String {
+    fn reason(&self, now: Now) -> Reason {
         let Some(advice) = self.no_data_advice(now).filter(|_| self.leadership.leader().is_none()) else {
             return self.leadership.reason(now);
         };
         let voters = self.autopilot.known_voters(&self.leadership);
-        match self.leadership.explain_no_quorum(&voters).filter(|_| !voters.is_empty()) {
-            Some(no_quorum) => format!("{no_quorum}; {advice}"),
-            None => advice,
-        }
+        self.leadership.explain_no_quorum(&voters).filter(|_| !voters.is_empty()).unwrap_or_default().and(Some(advice))
     }
 
     fn no_data_advice(&self, now: Now) -> Option<String> {
@@ -242,17 +240,14 @@ impl Cluster {
     }
 
     /// Appends the unresponsive agents and troubleshooting advice to the reason why there is no leader.
-    fn with_advice(&self, mut reason: String, members: &[MemberView], now: Now) -> String {
-        if !reason.is_empty()
-            && self.leadership.leader().is_none()
-            && let Some(unresponsive) = self.membership.describe_unresponsive(&self.seeds, members)
-        {
-            reason = format!("{reason}; {unresponsive}");
+    fn with_advice(&self, mut reason: Reason, members: &[MemberView], now: Now) -> Reason {
+        if reason.is_empty() {
+            return reason;
         }
-        match self.contact.advice(now.mono).filter(|_| !reason.is_empty()) {
-            Some(advice) => format!("{reason}; {advice}"),
-            None => reason,
+        if self.leadership.leader().is_none() {
+            reason = reason.and(self.membership.describe_unresponsive(&self.seeds, members));
         }
+        reason.and(self.contact.advice(now.mono).map(str::to_owned))
     }
 
     /// Returns the cluster version for these members, and raises an alarm about agents that are too old.
@@ -304,7 +299,7 @@ impl Cluster {
         Some(advice)
     }
 
-    fn refresh_view(&mut self, reason: String, now: Now) {
+    fn refresh_view(&mut self, reason: Reason, now: Now) {
         let voter_set = self.voter_set_view();
         let members = self.member_views(now);
         let (voters, leader) = (self.autopilot.known_voters(&self.leadership), self.leadership.leader().cloned());
@@ -321,8 +316,7 @@ impl Cluster {
             settings::LeadershipMode::Alive => 1,
         };
         let recovery_advice = self.advice_for_learners(&members, quorum_size, now);
-        let reason = if let Some(advice) = &recovery_advice { format!("{reason}; {advice}") } else { reason };
-        let reason = self.with_advice(reason, &members, now);
+        let reason = self.with_advice(reason.and(recovery_advice.clone()), &members, now);
         let mut new_view = View {
             index: self.view.index,
             name: self.view.name.clone(),

@@ -1,39 +1,77 @@
-//! The phrases in the reason for having no leader that `quorate status` omits because it shows them elsewhere.
-//!
-//! The reason is one string in the API. Released agents send these phrases too, so new wording needs a new constant.
+//! Why there is no leader, in clauses, so that `quorate status` can omit those that it shows elsewhere.
 
-/// Starts the reason if too few voters are alive.
-pub(crate) const NO_QUORUM: &str = "no quorum: ";
-/// Starts the clause that lists the missing voters.
-pub(crate) const MISSING: &str = "missing: ";
-/// Precedes the list of unresponsive members and seeds.
-pub(crate) const NO_RESPONSE: &str = " no response from ";
+use std::fmt;
 
-/// Returns the reason for a sentence that already says whether there is a quorum.
-pub fn explanation(reason: &str) -> &str {
-    if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches(NO_QUORUM) }
+/// Why there is no leader, or what bootstrapping is waiting for. Empty if there is no problem.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reason {
+    /// Whether too few voters are alive. The text then starts with a label that says so.
+    is_quorum_lost: bool,
+    clauses: Vec<Clause>,
 }
 
-/// Returns the [`explanation`] without the clauses that only list members that are shown elsewhere. `is_shown` gets a
-/// member's ID or gossip address.
-pub fn explanation_without(reason: &str, is_shown: impl Fn(&str) -> bool) -> String {
-    let is_repeated = |clause: &str| {
-        let members = clause.strip_prefix(MISSING).or_else(|| Some(clause.split_once(NO_RESPONSE)?.1));
-        members.is_some_and(|list| list.split(", ").all(|it| is_shown(it.split_once(" at ").map_or(it, |(id, _)| id))))
-    };
-    explanation(reason).split("; ").filter(|clause| !is_repeated(clause)).collect::<Vec<_>>().join("; ")
+/// One statement of a [`Reason`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Clause {
+    /// The statement, for display.
+    pub text: String,
+    /// If it only says that some members or seeds are absent: their IDs or addresses.
+    pub absent: Vec<String>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Reason {
+    /// Creates the reason that too few voters are alive.
+    pub(crate) fn no_quorum(count: String) -> Self {
+        Self { is_quorum_lost: true, ..count.into() }
+    }
 
-    #[test]
-    fn a_released_clause_is_omitted_only_if_all_its_members_are_shown() {
-        let reason =
-            "no quorum: 1 of 3 voters are alive; missing: a2, a3; a1 gets no response from a2 at 10.0.0.2:8559";
-        assert_eq!(explanation_without(reason, |_| true), "1 of 3 voters are alive");
-        assert_eq!(explanation_without(reason, |id| id == "a2"), "1 of 3 voters are alive; missing: a2, a3");
-        assert_eq!(explanation_without(reason, |_| false), explanation(reason));
+    /// Appends a clause, if there is one.
+    #[must_use]
+    pub(crate) fn and(mut self, clause: Option<impl Into<Clause>>) -> Self {
+        self.clauses.extend(clause.map(Into::into));
+        self
+    }
+
+    /// Appends the clause that these voters are missing.
+    #[must_use]
+    pub(crate) fn and_missing(self, voters: Vec<String>) -> Self {
+        self.and(Some(Clause { text: format!("missing: {}", voters.join(", ")), absent: voters }))
+    }
+
+    /// Whether there is no problem.
+    pub fn is_empty(&self) -> bool {
+        self.clauses.is_empty()
+    }
+
+    /// Returns the statements, without the label.
+    pub fn clauses(&self) -> &[Clause] {
+        &self.clauses
+    }
+
+    /// Returns the text, or the usual explanation if a leader is missing for no other reason.
+    pub fn or_election(&self) -> String {
+        if self.is_empty() { ELECTION.to_owned() } else { self.to_string() }
+    }
+}
+
+/// The explanation for having no leader if the [`Reason`] is empty.
+pub const ELECTION: &str = "an election is in progress";
+
+impl From<String> for Clause {
+    fn from(text: String) -> Self {
+        Self { text, absent: Vec::new() }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Self {
+        Self::default().and((!text.is_empty()).then_some(text))
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let texts: Vec<&str> = self.clauses.iter().map(|clause| clause.text.as_str()).collect();
+        write!(f, "{}{}", if self.is_quorum_lost { "no quorum: " } else { "" }, texts.join("; "))
     }
 }

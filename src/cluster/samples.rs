@@ -57,7 +57,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         cluster: Some(ClusterId([7; 16])),
         has_live_lease: true,
         caught_up: true,
-        reason: String::new(),
+        reason: crate::no_leader::Reason::default(),
         alarms: Vec::new(),
         consul_witness: None,
         version: ClusterVersion::default(),

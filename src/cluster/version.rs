@@ -27,6 +27,8 @@ pub enum Feature {
     OrderOnly,
     /// A task keeps the failing instances of a service, and its command can fail for some services only.
     PerService,
+    /// Messages between agents have a field for each cause that the receiver decides by.
+    TypedCauses,
 }
 
 impl Feature {
@@ -35,6 +37,7 @@ impl Feature {
         match self {
             Self::OrderOnly => 12,
             Self::PerService => 13,
+            Self::TypedCauses => 14,
         }
     }
 
@@ -43,6 +46,7 @@ impl Feature {
         match self {
             Self::OrderOnly => "`order_only = true`",
             Self::PerService => "`per_service = true`",
+            Self::TypedCauses => "a message with a typed cause",
         }
     }
 }
@@ -77,9 +81,14 @@ impl ClusterVersion {
         Self { number, older_agents }
     }
 
+    /// Whether the feature may be used now.
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.number >= feature.since()
+    }
+
     /// Checks that the feature may be used now. The error lists the agents to upgrade.
     pub fn require(&self, feature: Feature) -> Result<(), VersionTooOld> {
-        if self.number >= feature.since() {
+        if self.allows(feature) {
             return Ok(());
         }
         Err(VersionTooOld {
@@ -187,6 +196,6 @@ mod tests {
 
         let version = ClusterVersion::new(NEWEST, &members);
         assert_eq!(version.require(Feature::OrderOnly), Ok(()));
-        assert!(version.alarm().unwrap().starts_with("too old for cluster version 13: a2, a5;"));
+        assert!(version.alarm().unwrap().starts_with(&format!("too old for cluster version {NEWEST}: a2, a5;")));
     }
 }

@@ -11,6 +11,7 @@ use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
 use super::member::{Member, MemberState};
 use super::settings::{LeadershipMode, Settings};
 use super::version::ClusterVersion;
+use crate::no_leader::Reason;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,7 +178,7 @@ pub struct View {
     pub caught_up: bool,
     /// A human-readable explanation of why there is no leader, what bootstrap is waiting for, or what is wrong with the
     /// leader's cluster. Empty if there is no problem.
-    pub reason: String,
+    pub reason: Reason,
     /// The messages of the active alarms, for example about IDs or clocks.
     pub alarms: Vec<String>,
     /// The state of the Consul witness, or `None` if this agent has none configured.
@@ -228,7 +229,7 @@ impl View {
             cluster: None,
             has_live_lease: false,
             caught_up: false,
-            reason: String::new(),
+            reason: Reason::default(),
             alarms: Vec::new(),
             consul_witness: None,
             version: ClusterVersion::default(),

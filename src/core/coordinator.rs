@@ -636,7 +636,7 @@ impl Coordinator {
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 TaskOutput::Preempt(run) => {
-                    self.runs.cancel(run, task::preemption::REASON, None, state);
+                    self.runs.cancel(run, task::CancelReason::Preempted, None, state);
                 }
                 TaskOutput::SecretsReadable(task) => definitions::retries::retry_or_defer(&task, state),
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,

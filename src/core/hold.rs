@@ -6,6 +6,7 @@
 //! `state` and the coordinator detect the causes, and `task` prevents a held task from starting.
 
 mod push;
+mod stored_text;
 
 use std::collections::BTreeSet;
 
@@ -108,7 +109,7 @@ impl Serialize for Hold {
 
 impl<'de> Deserialize<'de> for Hold {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::deserialize(deserializer).map(Self::with_push_status)
+        Self::deserialize(deserializer).map(Self::with_push_status_from_text)
     }
 }
 

@@ -20,6 +20,7 @@
 //! | [`commit`] | all access to the registers: when a write is proposed and when a read is served |
 //! | [`restore`] | what a snapshot contains, and how a restore transforms it |
 //! | [`time`] | parsing and formatting of wall-clock times |
+//! | [`version_13`] | the messages of agents below cluster version 14 |
 //! | [`rules`] | the rules that the simulator can disable |
 
 pub mod access;
@@ -46,6 +47,7 @@ pub mod rules;
 pub mod state;
 pub mod task;
 pub mod time;
+pub mod version_13;
 pub mod workspace;
 
 pub use quorate_cluster as cluster;

@@ -114,7 +114,9 @@ pub use log_limits::LogLimits;
 pub use members::MemberInput;
 pub use next::Next;
 pub use obstacle::{ClearsWhen, FailureNotes, Obstacle, ObstacleKind, RELOAD_COMMAND, Tag, retry_command};
-pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes};
+pub use output::{
+    CancelReason, ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes,
+};
 pub use report::TaskReport;
 pub use retry_policy::{Backoff, RetryPolicy};
 pub use run_kind::RunKind;

@@ -91,15 +91,15 @@ impl TemplateClients {
 
     async fn fetch(&self, lookup: Lookup, fetched: &Mutex<FetchedSecrets>) -> Result<Value, FetchError> {
         let static_secret = |response| Ok(vault::Secret { body: response, is_dynamic: false, lease: None });
-        let client = || self.vault().map_err(|error| FetchError(error.to_string()));
+        let client = || self.vault().map_err(|error| FetchError::from(error.to_string()));
         let secret = match &lookup {
-            Lookup::Key(path) => static_secret(read_consul_key(self.consul.clone(), path).await.map_err(FetchError)?),
+            Lookup::Key(path) => static_secret(read_consul_key(self.consul.clone(), path).await?),
             Lookup::Secret(path) => client()?.read(path).await,
             Lookup::SecretWrite(path, data) => client()?.write(path, &data.0).await,
             Lookup::File(_) => static_secret(Value::Null),
         };
         let vault::Secret { body: response, is_dynamic, lease } =
-            secret.map_err(|error| FetchError(error.to_string()))?;
+            secret.map_err(|error| FetchError { message: error.to_string(), limit: error.limit() })?;
         let stable = if is_dynamic { stable::placeholder(&lookup, &response) } else { response.clone() };
         let mut fetched = fetched.lock();
         fetched.responses.insert(lookup.clone(), response.clone());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 pub use quorate_core::coordinator::ExecutorView;
+use quorate_core::definition::Limit;
 use quorate_core::definition::{SourceId, TaskSpec};
 use quorate_core::hold::Hold;
 use quorate_core::records::Pause;
@@ -70,6 +71,8 @@ pub struct SourceFault {
     pub error: String,
     /// The error without the output of the inventory's command or server, which may contain secrets.
     pub summary: String,
+    /// The limit that the agent hit, if that is the cause.
+    pub limit: Option<Limit>,
     /// The queries, for display.
     pub queries: Vec<String>,
     /// The datacenters that the queries name.

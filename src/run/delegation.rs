@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use quorate_base::runtime;
 use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::version_13;
 use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::codec;
 use quorate_terraform::directory::task_dir;
@@ -47,7 +48,7 @@ pub fn start(
             let (executor, module_reader) = (executor.clone(), module_reader.clone());
             // A response may have to wait for a quorum.
             runtime::spawn(async move {
-                let response = match codec::decode_frame::<Call>(&request.body) {
+                let response = match codec::decode_frame(&request.body).map(version_13::read_call) {
                     Ok(Call::LastRunFiles { task }) => {
                         let view = executor.leases.transport.views.borrow().clone();
                         runtime::spawn_blocking(move || module_reader.last_run_files(&task, &view)).await

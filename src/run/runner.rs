@@ -68,6 +68,7 @@ use quorate_core::coordinator::{OneOffResult, success_report_for};
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::delegation::calls::{RunEnd, WireOutcome};
 use quorate_core::rules::Rules;
+use quorate_core::task::CancelReason;
 use quorate_core::task::{Outcome, RunId, StartAttempt};
 use quorate_guardian::RunKey;
 use quorate_proto::MemberId;
@@ -128,7 +129,13 @@ impl Runner {
             self.processes.prepare_success(success).await;
         }
         let outcome = attempt.run().await;
-        if matches!(outcome.end, Some(RunEnd { outcome: WireOutcome::Failure(_) | WireOutcome::TimedOut(_), .. })) {
+        if matches!(
+            outcome.end,
+            Some(RunEnd {
+                outcome: WireOutcome::Failure(_) | WireOutcome::InitFailure(_) | WireOutcome::TimedOut(_),
+                ..
+            })
+        ) {
             self.processes.failed_attempts.fetch_add(1, Ordering::Relaxed);
         }
         outcome
@@ -144,9 +151,9 @@ impl Runner {
 
     /// Cancels a run: sends SIGINT to its current process, then SIGKILL after the run's grace period or `grace`. No
     /// further step starts.
-    pub fn cancel(&self, task: &str, run: RunId, cancelled_by: &str, grace: Option<Duration>) {
-        self.processes.interruptions.for_run(run).cancel(cancelled_by, grace);
-        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), cancelled_by, grace);
+    pub fn cancel(&self, task: &str, run: RunId, reason: &CancelReason, grace: Option<Duration>) {
+        self.processes.interruptions.for_run(run).cancel(reason.clone(), grace);
+        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), reason.message(), grace);
     }
 
     /// Returns all of a run's strings that may contain templates.

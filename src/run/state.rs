@@ -21,6 +21,8 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::ChangeError;
+use quorate_core::extensible::Unencoded;
+use quorate_core::hold::Hold;
 use quorate_core::hold::HoldChange;
 use quorate_core::records::{RUN, Values, applied};
 use quorate_core::state::holds::{HoldCause, Replacement};
@@ -180,7 +182,9 @@ impl<R: Registers> StateHandler<R> {
         let is_alive_mode = self.mode == LeadershipMode::Alive;
         // Tasks with an external backend can have holds too.
         let hold_changes = match &call.request {
-            StateRequest::Hold(hold) => Some(vec![HoldChange::Place(hold.clone().with_push_status())]),
+            StateRequest::Hold(hold, push) => {
+                Some(vec![HoldChange::Place(Hold { push: Unencoded(push.clone()), ..hold.clone() })])
+            }
             StateRequest::DismissUnsaved if is_alive_mode => Some(vec![HoldChange::Dismiss]),
             StateRequest::RunExited if is_alive_mode => Some(Vec::new()),
             _ if is_alive_mode => return StateResponse::Unavailable(ALIVE_MODE_ERROR.to_owned()),

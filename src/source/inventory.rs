@@ -364,7 +364,7 @@ impl Source for Inventory {
             self.poll_for_probe().await;
             let state = self.state();
             let fault = state.polls.ineligibility(self.now());
-            fault.map_or(Ok(()), |fault| Err(QueryFault::new(format_args!("inventory {:?}: {fault}", self.name))))
+            fault.map_or(Ok(()), |fault| Err(fault.prefixed(format_args!("inventory {:?}", self.name))))
         })
     }
 }

@@ -7,7 +7,6 @@ pub mod consul;
 pub mod filter;
 mod http;
 pub mod inventory;
-pub mod limit;
 pub mod members;
 pub mod regexp;
 mod registry;

@@ -179,6 +179,8 @@ struct StepResults {
     stale_reason: Option<String>,
     /// The result of a drift check.
     drift: Option<Drift>,
+    /// Whether the run ended with the error of `init`.
+    has_init_failed: bool,
 }
 
 impl Run {
@@ -391,6 +393,11 @@ impl Run {
         }
     }
 
+    /// Whether the run ended because `init` failed, for a reason that may be particular to this machine.
+    pub fn has_init_failed(&self) -> bool {
+        self.results.has_init_failed
+    }
+
     /// The warnings of `validate` since the last call, for the log.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.results.warnings)
@@ -427,7 +434,10 @@ impl Run {
         self.stage = match kind {
             _ if is_recreating && ok => Stage::Step(StepKind::Init),
             // Report the `init` error, not the failed attempt to create the workspace.
-            _ if is_recreating => Stage::Finished(Err(self.setup.init_error.take().unwrap_or_default())),
+            _ if is_recreating => {
+                self.results.has_init_failed = true;
+                Stage::Finished(Err(self.setup.init_error.take().unwrap_or_default()))
+            }
             StepKind::Init if ok && !self.setup.has_workspaces => self.stage_after_select(),
             StepKind::Init if ok => Stage::Step(StepKind::WorkspaceNew),
             StepKind::Init
@@ -490,7 +500,10 @@ impl Run {
             {
                 self.replace_plan(&output)
             }
-            _ => Stage::Finished(Err(self.failure_message(kind, exit, &output))),
+            _ => {
+                self.results.has_init_failed = kind == StepKind::Init;
+                Stage::Finished(Err(self.failure_message(kind, exit, &output)))
+            }
         };
     }
 

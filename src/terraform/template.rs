@@ -20,6 +20,7 @@ use std::time::Duration;
 use evaluate::{EvalError, evaluate};
 use quorate_base::credential::{Credential, Syntax};
 use quorate_base::runtime;
+use quorate_core::definition::Limit;
 use serde_json::Value;
 pub use texts::{RunTemplates, Templated, TextLocation, Visit};
 
@@ -84,8 +85,19 @@ pub struct TemplateError(String);
 
 /// Why Consul or Vault did not return a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct FetchError(pub String);
+#[error("{message}")]
+pub struct FetchError {
+    /// The human-readable message.
+    pub message: String,
+    /// The limit that the agent hit, if that is the cause.
+    pub limit: Option<Limit>,
+}
+
+impl From<String> for FetchError {
+    fn from(message: String) -> Self {
+        Self { message, limit: None }
+    }
+}
 
 /// Why templates could not be rendered. Nothing was changed. The messages never contain a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,7 +113,7 @@ pub enum RenderError {
     NoVault,
     /// Fetching a value failed. Retryable.
     #[error("{0}: {1}: {2}")]
-    Fetch(TextLocation, Lookup, String),
+    Fetch(TextLocation, Lookup, FetchError),
     /// Fetching a value timed out. Retryable.
     #[error("{0}: {1}: no response within {limit} seconds", limit = FETCH_TIMEOUT.as_secs())]
     TimedOut(TextLocation, Lookup),
@@ -169,10 +181,10 @@ where
         let result = match &lookup {
             Lookup::File(path) => {
                 let path = path.clone();
-                tokio::time::timeout(timeout, runtime::spawn_blocking(move || read_file(&path))).await
+                tokio::time::timeout(timeout, runtime::spawn_blocking(move || Ok(read_file(&path)?))).await
             }
             Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
-                tokio::time::timeout(timeout, fetch(lookup.clone())).await.map(|result| result.map_err(|error| error.0))
+                tokio::time::timeout(timeout, fetch(lookup.clone())).await
             }
         };
         match result {
@@ -258,7 +270,7 @@ fn render_from_files<T: Templated>(
             };
             match read_file(path) {
                 Ok(value) => drop(fetched.insert(lookup, value)),
-                Err(reason) => return Err(RenderError::Fetch(location, lookup, reason)),
+                Err(reason) => return Err(RenderError::Fetch(location, lookup, reason.into())),
             }
         }
         round += 1;

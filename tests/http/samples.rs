@@ -65,7 +65,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         cluster: Some(ClusterId([7; 16])),
         has_live_lease: true,
         caught_up: true,
-        reason: String::new(),
+        reason: String::new().into(),
         alarms: Vec::new(),
         consul_witness: None,
         version: ClusterVersion::default(),

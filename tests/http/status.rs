@@ -43,7 +43,7 @@ fn cluster_status_includes_the_reason_and_alarms_when_present() {
     let agent = ApiServer::following();
     agent.change(|snapshot| {
         snapshot.view.leader = None;
-        snapshot.view.reason = "2 of 3 voters are down".to_owned();
+        snapshot.view.reason = "2 of 3 voters are down".to_owned().into();
         snapshot.view.alarms = vec!["two agents use the id cts-02".to_owned()];
     });
     let body = agent.get("/v1/status/cluster").json();

@@ -606,11 +606,10 @@ impl EventLoop {
                     Some(Completion::NotAssigned { run: start.run, attempt: start.attempt, reason })
                 });
             }
-            Output::CancelRemote { member, run, cancelled_by, grace } => {
+            Output::CancelRemote { member, run, reason, grace } => {
                 let transport = self.execution.transport.clone();
                 self.spawn(async move {
-                    (!transport.cancel(&member, run, cancelled_by, grace).await)
-                        .then_some(Completion::CancelUnanswered(run))
+                    (!transport.cancel(&member, run, reason, grace).await).then_some(Completion::CancelUnanswered(run))
                 });
             }
             output => self.execution.execute(output),

@@ -204,7 +204,7 @@ impl Execution {
     pub(super) fn execute(&mut self, output: Output) {
         let (runner, logs) = (&self.runner, &self.runner.logs);
         match output {
-            Output::Cancel { task, run, cancelled_by, grace } => runner.cancel(&task, run, &cancelled_by, grace),
+            Output::Cancel { task, run, reason, grace } => runner.cancel(&task, run, &reason, grace),
             Output::StopRuns { epoch, reason } => {
                 runner.processes.guardian.stop_all_except(self.executor.leases.keys(), epoch, &reason, None);
                 runner.processes.exits.update(|exits| exits.detach(|run| !self.executor.leases.contains(run)));

@@ -161,7 +161,7 @@ impl Publisher {
         let Some(reason) = leadership.unreadable_reason().or(key_failure) else { return view.clone() };
         let mut annotated_view = View::clone(view);
         if annotated_view.leader.is_none() && leadership.unreadable_reason().is_some() {
-            reason.clone_into(&mut annotated_view.reason);
+            annotated_view.reason = reason.to_owned().into();
         }
         annotated_view.alarms.push(reason.to_owned());
         Arc::new(annotated_view)

@@ -22,7 +22,7 @@ pub(super) fn health(
 ) -> Health {
     let stopping = leadership.is_stopping().then_some("stopping");
     let shutdown_reason = stopping.or(leadership.is_leaving().then_some("leaving the cluster permanently"));
-    let bootstrapping = (!view.formed).then(|| view.reason.clone());
+    let bootstrapping = (!view.formed).then(|| view.reason.to_string());
     let is_stranded = view.has_stranded_learners && !view.members.iter().any(|it| it.id == view.observer && it.voter);
     let vote_failure = if is_stranded {
         Some(format!("this agent {STRANDED_LEARNER_ADVICE}"))
@@ -54,8 +54,7 @@ pub(super) fn health(
 /// Returns why no leader would accept a change from clients of this agent.
 fn no_leader_reason(view: &View, leadership: &LeadershipState) -> Option<String> {
     let Some(leader) = &view.leader else {
-        let reason = if view.reason.is_empty() { "an election is in progress" } else { &view.reason };
-        return Some(format!("no leader is known: {reason}"));
+        return Some(format!("no leader is known: {}", view.reason.or_election()));
     };
     if *leader != view.observer {
         return None;
@@ -66,7 +65,7 @@ fn no_leader_reason(view: &View, leadership: &LeadershipState) -> Option<String>
     if leadership.lease().is_none() {
         return Some("this leader's lease is suspended".to_owned());
     }
-    (!view.reason.is_empty()).then(|| view.reason.clone())
+    (!view.reason.is_empty()).then(|| view.reason.to_string())
 }
 
 /// Returns why this agent's data is not complete yet.

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::NewQueries;
+use quorate_core::definition::Limit;
 use quorate_core::definition::{Query, QueryFault, SourceId};
 use quorate_core::task::SeenNames;
 use quorate_report::tasks_snapshot::{SourceFault, SourceReport};
@@ -229,9 +230,9 @@ fn group_by_message(
     error_detail: &str,
     previous: &[SourceFault],
 ) -> Vec<SourceFault> {
-    let mut queries_by_message: BTreeMap<String, Vec<&Query>> = BTreeMap::new();
+    let mut queries_by_message: BTreeMap<String, (Option<Limit>, Vec<&Query>)> = BTreeMap::new();
     for (query, fault) in faults {
-        queries_by_message.entry(fault.message.clone()).or_default().push(query);
+        queries_by_message.entry(fault.message.clone()).or_insert((fault.limit, Vec::new())).1.push(query);
     }
     // The message may change while the queries keep failing.
     let failing_since = |error: &str, queries: &[String]| {
@@ -240,12 +241,12 @@ fn group_by_message(
             .find(|fault| fault.error == error || fault.queries == queries)
             .map_or_else(clock::wall, |fault| fault.since)
     };
-    let to_fault = |(summary, queries): (String, Vec<&Query>)| {
+    let to_fault = |(summary, (limit, queries)): (String, (Option<Limit>, Vec<&Query>))| {
         let datacenters = queries.iter().map(|query| query.site().datacenter).filter(|name| !name.is_empty());
         let datacenters = Vec::from_iter(datacenters.collect_set());
         let queries: Vec<String> = queries.iter().map(ToString::to_string).collect();
         let error = if error_detail.is_empty() { summary.clone() } else { format!("{summary}: {error_detail}") };
-        SourceFault { since: failing_since(&error, &queries), error, summary, queries, datacenters }
+        SourceFault { since: failing_since(&error, &queries), error, summary, limit, queries, datacenters }
     };
     queries_by_message.into_iter().map(to_fault).collect()
 }

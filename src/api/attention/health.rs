@@ -1,7 +1,6 @@
 //! Adds details and advice to the problems in the cluster's health.
 
 use jiff::Timestamp;
-use quorate_cluster::no_leader;
 use quorate_core::health::ProblemKind;
 
 use super::vitals;
@@ -44,13 +43,13 @@ pub(super) fn explain(problem: &HealthProblemBody, cluster: &Cluster, now: Times
 }
 
 fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
-    let Cluster { quorum, observed_by, reason, .. } = cluster;
+    let Cluster { quorum, observed_by, .. } = cluster;
     if cluster.leader.is_some() {
         return None;
     }
     let is_bootstrapped = cluster.details.as_ref().is_none_or(|details| details.formed);
     let state = if is_bootstrapped && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
-    let explanation = no_leader::explanation(reason);
+    let explanation = cluster.explain_no_leader(|_| false);
     Some(ProblemBody::critical(
         AttentionKind::NoLeader,
         Subject::cluster(),

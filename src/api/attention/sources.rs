@@ -1,7 +1,5 @@
 //! Consul and inventory problems.
 
-use quorate_source::limit;
-
 use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, SourceBody, Subject};
 
 pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
@@ -27,7 +25,10 @@ fn source_problems(source: &SourceBody) -> Vec<ProblemBody> {
             [query] => query.clone(),
             failed_queries => format!("{} of {} queries", failed_queries.len(), source.watched),
         };
-        let text = format!("{source_label}: {queries} failed, retrying: {}", limit::with_advice(&fault.error));
+        let text = format!(
+            "{source_label}: {queries} failed, retrying: {}",
+            super::with_limit_advice(&fault.error, fault.limit_advice.as_ref())
+        );
         let since = Some(fault.since.clone());
         problems.push(ProblemBody { since, ..ProblemBody::critical(AttentionKind::SourceFailing, subject(), text) });
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use quorate_core::time;
-use quorate_source::limit;
 
 use super::format_names;
 use crate::bodies::{AttentionKind, Cluster, MemberHealthBody, ProblemBody, Severity, Subject};
@@ -45,7 +44,7 @@ fn host_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     for (check, error) in &health.cannot_work {
         // Consul's own errors, such as "Unexpected response code: 403", do not identify their source.
         let source = if check == "consul" && !error.contains("Consul") { "Consul check failed: " } else { "" };
-        let message = format!("{source}{}", limit::with_advice(error));
+        let message = format!("{source}{}", super::with_limit_advice(error, health.limit_advice.get(check)));
         problems.push(if health.only_pool_sources_fail {
             ProblemBody::warning(
                 AttentionKind::CannotWork,

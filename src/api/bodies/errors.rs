@@ -1,10 +1,9 @@
 //! The error body and its machine-readable error codes.
 
+use quorate_core::version_13;
 use serde::{Deserialize, Serialize};
 
-/// The start of the 503 message of an agent that cannot write its required audit trail. The CLI recognizes the
-/// rejection by this text, because it has the general code `unavailable`.
-pub const AUDIT_REJECTION: &str = "nothing was done: this agent must";
+use super::open_enum::{OpenEnum, api_enum};
 
 /// An error response, with or without a request ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,12 +29,34 @@ pub struct ErrorBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub code: Option<ErrorCode>,
+    /// Why an agent did nothing, if another agent may serve the request: `stopping`, or `audit-failed` if it cannot write
+    /// its required audit trail. Later versions may add values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub cause: Option<OpenEnum<ErrorCause>>,
+}
+
+api_enum! {
+    /// Why an agent responded with the code `unavailable`.
+    pub enum ErrorCause {
+        Stopping = "stopping",
+        AuditFailed = "audit-failed",
+    }
 }
 
 impl ErrorBody {
     /// Returns the error code, or else the default for the response's status.
     pub fn code_or_default(&self, status: u16) -> ErrorCode {
         self.code.unwrap_or_else(|| ErrorCode::from_status(status))
+    }
+
+    /// Returns why the agent did nothing, if this release knows that cause.
+    pub fn cause(&self) -> Option<ErrorCause> {
+        match &self.cause {
+            Some(cause) => cause.known(),
+            None if version_13::is_stopping(&self.message) => Some(ErrorCause::Stopping),
+            None => version_13::is_audit_rejection(&self.message).then_some(ErrorCause::AuditFailed),
+        }
     }
 }
 
@@ -101,6 +122,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_message_decides_the_cause_only_if_that_is_absent() {
+        let stopping = "this agent is stopping; nothing was done";
+        for (error, expected) in [
+            (json!({"message": "other words", "cause": "stopping"}), Some(ErrorCause::Stopping)),
+            (json!({"message": stopping, "cause": "audit-failed"}), Some(ErrorCause::AuditFailed)),
+            (json!({"message": stopping, "cause": "of-a-later-release"}), None),
+            (json!({"message": stopping}), Some(ErrorCause::Stopping)),
+            (json!({"message": "nothing was done: this agent must write"}), Some(ErrorCause::AuditFailed)),
+            (json!({"message": "other words"}), None),
+        ] {
+            assert_eq!(ErrorBody::deserialize(&error).unwrap().cause(), expected, "{error}");
+        }
+    }
 
     #[test]
     fn the_status_decides_the_error_code_only_if_that_is_absent() {

@@ -67,6 +67,9 @@ pub struct MemberHealthBody {
     /// Why the member cannot run tasks, by check: `consul`, `vault`, `terraform`. Absent if all checks pass.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cannot_work: BTreeMap<String, String>,
+    /// For each of those checks: which setting to raise if the member hit a limit, and otherwise an empty string.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limit_advice: BTreeMap<String, String>,
     /// Whether those checks fail only for sources of pools, which the agent can run with their last applied instances.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_pool_sources_fail: bool,

@@ -225,6 +225,7 @@ async fn add_health_and_history(
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),
         cannot_work: visible_check_errors(health, &roles),
+        limit_advice: limit_advice(health),
         only_pool_sources_fail: health.blocked.is_only_missing_sites(),
         standby: health.standby.as_ref().map(|report| StandbyBody::from_report(report, |task| is_visible(&task))),
     };
@@ -264,11 +265,18 @@ fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str
         observed_by: view.observer.to_string(),
         index: view.index,
         request_id: request_id.to_owned(),
-        reason: view.reason.clone(),
+        reason: view.reason.to_string(),
+        reason_clauses: view.reason.clauses().iter().cloned().map(Into::into).collect(),
         alarms: view.alarms.clone(),
         health: snapshot.health.as_ref().into(),
         details: None,
     }
+}
+
+fn limit_advice(health: &MemberHealth) -> BTreeMap<String, String> {
+    let limits = health.limits();
+    let advice = |check: &String| limits.get(check).map_or_default(|limit| limit.advice().to_owned());
+    health.failed_checks.keys().map(|check| (check.clone(), advice(check))).collect_map()
 }
 
 fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &str) -> Member {

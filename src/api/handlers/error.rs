@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::{AgentRequestError, ApiResponse, ChangeError, RunMode};
 
 use super::call::Call;
-use crate::bodies::{ErrorBody, ErrorCode, Failure};
+use crate::bodies::{ErrorBody, ErrorCause, ErrorCode, Failure};
 
 /// The `Content-Type` of most responses.
 pub(crate) const JSON: &str = "application/json";
@@ -26,6 +26,9 @@ pub(crate) enum ApiError {
     /// An error that CTS sends without `request_id`, although other errors of its route have one.
     #[error("{1}")]
     Plain(StatusCode, String),
+    /// This agent did nothing, for a cause that another agent may not have.
+    #[error("{1}")]
+    Unavailable(ErrorCause, String),
 }
 
 impl ApiError {
@@ -41,6 +44,9 @@ impl ApiError {
     /// Extracts the error from a leader's response, if there is one.
     pub(crate) fn from_response(response: &ApiResponse) -> Option<Self> {
         let Failure { error, .. } = serde_json::from_slice(&response.body).ok()?;
+        if let Some(cause) = error.cause() {
+            return Some(Self::Unavailable(cause, error.message));
+        }
         let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
         Some(Self::with_code(status, error.code_or_default(response.status), &error.message))
     }
@@ -84,12 +90,12 @@ impl ApiError {
 
     /// See [`Self::Plain`].
     pub(crate) fn into_plain(self) -> Self {
-        Self::Plain(self.status(), self.to_string())
+        if let Self::Unavailable(..) = self { self } else { Self::Plain(self.status(), self.to_string()) }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
         match self {
-            Self::NotLeader => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NotLeader | Self::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Status(status, ..) | Self::Plain(status, _) => *status,
         }
     }
@@ -97,6 +103,7 @@ impl ApiError {
     pub(crate) fn code(&self) -> ErrorCode {
         match self {
             Self::NotLeader => ErrorCode::NoLeader,
+            Self::Unavailable(..) => ErrorCode::Unavailable,
             Self::Status(_, code, _) => *code,
             Self::Plain(status, _) => ErrorCode::from_status(status.as_u16()),
         }
@@ -109,7 +116,8 @@ impl ApiError {
 
     pub(crate) fn to_response(&self, error_format: ErrorFormat, request_id: &str) -> ApiResponse {
         let has_request_id = error_format == ErrorFormat::WithRequestId;
-        let error = ErrorBody { message: self.to_string(), code: has_request_id.then(|| self.code()) };
+        let cause = if let Self::Unavailable(cause, _) = self { Some((*cause).into()) } else { None };
+        let error = ErrorBody { message: self.to_string(), code: has_request_id.then(|| self.code()), cause };
         json(self.status(), &Failure { error, request_id: has_request_id.then(|| request_id.to_owned()), change: None })
     }
 }
@@ -146,7 +154,7 @@ impl From<AgentRequestError> for ApiError {
     fn from(error: AgentRequestError) -> Self {
         match error {
             AgentRequestError::Rejected(error) => error.into(),
-            AgentRequestError::Stopping => Self::new(StatusCode::SERVICE_UNAVAILABLE, error),
+            AgentRequestError::Stopping => Self::Unavailable(ErrorCause::Stopping, error.to_string()),
             AgentRequestError::NoResponse => Self::new(StatusCode::GATEWAY_TIMEOUT, error),
         }
     }
@@ -204,4 +212,22 @@ pub(crate) fn error(status: StatusCode, error_format: ErrorFormat, message: &str
 pub(crate) fn message(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     body["error"]["message"].as_str().map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopping_agent_keeps_its_code_and_its_cause_survives_a_follower() {
+        let stopping = ApiError::from(AgentRequestError::Stopping);
+        assert_eq!((stopping.status().as_u16(), stopping.code()), (503, ErrorCode::Unavailable));
+        assert!(matches!(stopping, ApiError::Unavailable(ErrorCause::Stopping, _)));
+
+        let reworded = ApiError::Unavailable(ErrorCause::Stopping, "other words".to_owned());
+        for format in [ErrorFormat::Plain, ErrorFormat::WithRequestId] {
+            let response = reworded.clone().into_plain().to_response(format, "r");
+            assert_eq!(ApiError::from_response(&response).as_ref(), Some(&reworded));
+        }
+    }
 }

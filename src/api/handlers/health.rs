@@ -132,7 +132,7 @@ pub(crate) fn leader(context: &AgentContext<'_>, _: &Call<'_>) -> ApiResponse {
     if snapshot.is_leader {
         return text(StatusCode::OK, &format!("{} leads with epoch {}", view.observer, view.epoch));
     }
-    let message = match (&view.leader, view.reason.as_str()) {
+    let message = match (&view.leader, view.reason.to_string().as_str()) {
         (Some(leader), _) if *leader != view.observer => format!("{} follows {leader}", view.observer),
         (_, "") => format!("{} is not the leader", view.observer),
         (_, reason) => format!("{} is not the leader: {reason}", view.observer),

@@ -10,11 +10,10 @@ use crate::bodies::ErrorCode;
 /// Returns the error for a leader request that reached an agent that is not the leader.
 pub(crate) fn no_leader(cluster: &ClusterSnapshot) -> ApiError {
     let view = &cluster.view;
-    let explanation = match (&view.leader, view.reason.as_str()) {
-        (Some(leader), _) if *leader == view.observer => format!("{leader} is acquiring or releasing leadership"),
-        (Some(leader), _) => format!("{} is no longer the leader, try {leader}", view.observer),
-        (None, "") => "an election is in progress".to_owned(),
-        (None, reason) => reason.to_owned(),
+    let explanation = match &view.leader {
+        Some(leader) if *leader == view.observer => format!("{leader} is acquiring or releasing leadership"),
+        Some(leader) => format!("{} is no longer the leader, try {leader}", view.observer),
+        None => view.reason.or_election(),
     };
     let text = format!("no agent leads at the moment: {explanation}");
     ApiError::with_code(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader, text)

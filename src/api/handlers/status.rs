@@ -77,6 +77,7 @@ pub(crate) async fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) 
 fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {
     let fault = |fault: &SourceFault| SourceFaultBody {
         error: fault.error.clone(),
+        limit_advice: Some(fault.limit.map_or_default(|limit| limit.advice().to_owned())),
         queries: fault.queries.clone(),
         datacenters: fault.datacenters.clone(),
         since: rfc3339(fault.since),

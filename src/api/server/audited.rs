@@ -6,7 +6,6 @@
 use std::net::IpAddr;
 
 use actix_web::HttpRequest;
-use actix_web::http::StatusCode;
 use percent_encoding::percent_decode_str;
 use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnownTasks, Message, RunMode};
 use quorate_base::clock;
@@ -15,9 +14,9 @@ use quorate_core::access::Identity;
 use quorate_report::audit::{AuditLine, AuditTrail, Outcome, Stage};
 use serde_json::{Value, json as object};
 
-use crate::bodies::AUDIT_REJECTION;
+use crate::bodies::ErrorCause;
 use crate::handlers::call::Call;
-use crate::handlers::error::{ErrorFormat, error, message};
+use crate::handlers::error::{ApiError, ErrorFormat, message};
 use crate::handlers::query::{flag, values};
 use crate::handlers::{executors, manual, members, patch, pause, state_move};
 use crate::routes::{Audit, Details, Operation};
@@ -134,8 +133,9 @@ impl PendingAuditLine {
         if inner.trail.is_required() {
             let request = AuditLine { stage: Stage::Asked, time: clock::wall(), ..inner.line.clone() };
             if let Err(write_error) = inner.trail.write(&request).await {
-                let text = format!("{AUDIT_REJECTION} {write_error}");
-                return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.error_format, &text, &inner.line.request_id));
+                let text = format!("nothing was done: this agent must {write_error}");
+                let rejection = ApiError::Unavailable(ErrorCause::AuditFailed, text);
+                return Err(rejection.to_response(inner.error_format, &inner.line.request_id));
             }
         }
         inner.is_accepted = true;

@@ -71,7 +71,7 @@ type ForwardResult = Result<Result<ApiResponse, ForwardError>, AgentRequestError
 async fn send_request(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     let (reply, response) = oneshot::channel();
     let round_trip = async {
-        let reason = handle.cluster().view.reason.clone();
+        let reason = handle.cluster().view.reason.to_string();
         let forward = ForwardRequest { request: request.clone(), reason, reply };
         handle.to_leader.send(forward).await.map_err(|_| AgentRequestError::Stopping)?;
         response.await.map_err(|_| AgentRequestError::NoResponse)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_api::Endpoint;
-use quorate_api::bodies::{SnapshotChecked, SnapshotRestored};
+use quorate_api::bodies::{ErrorCause, SnapshotChecked, SnapshotRestored};
 use quorate_api::endpoints::{CHECK_SNAPSHOT, RESTORE_SNAPSHOT};
 use quorate_base::clock;
 use quorate_store::snapshot::Header;
@@ -104,7 +104,9 @@ fn check(client: &Client, endpoint: &Endpoint, header: &Header) -> Result<Value,
     let deadline = clock::now().mono + LEADER_TIMEOUT;
     loop {
         match client.send(endpoint.clone(), &json!(header)) {
-            Err(error) if error.is_audit_rejection() && client.can_fail_over() => return Err(error.to_string()),
+            Err(error) if error.has_cause(ErrorCause::AuditFailed) && client.can_fail_over() => {
+                return Err(error.to_string());
+            }
             Err(ClientError::Api { status, .. })
                 if matches!(status.as_u16(), 503 | 504) && clock::now().mono < deadline =>
             {

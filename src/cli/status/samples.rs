@@ -44,6 +44,7 @@ pub(in crate::cli) fn sample() -> (Cluster, LocalTime) {
         index: 42,
         request_id: "r".to_owned(),
         reason: String::new(),
+        reason_clauses: Vec::new(),
         alarms: Vec::new(),
         details: Some(Details {
             high_availability: true,

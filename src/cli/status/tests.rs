@@ -29,6 +29,7 @@ fn an_unreadable_consul_is_reported() {
     let (cluster, now) = sample();
     let fault = |queries: &[&str]| SourceFaultBody {
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
+        limit_advice: Some(String::new()),
         queries: queries.iter().map(|query| (*query).to_owned()).collect(),
         datacenters: Vec::new(),
         since: "2026-11-23T02:04:05Z".to_owned(),
@@ -167,6 +168,15 @@ MEMBER  STATE  FOR    VOTER  API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
 ";
     assert_eq!(render(&cluster, &tasks, now, View::UNWRAPPED), expected);
+}
+
+#[test]
+fn a_clause_is_omitted_if_all_its_absent_members_are_shown_whatever_its_wording() {
+    let (mut cluster, _) = sample();
+    let clauses = json!([{"text": "1 of 3 vote"}, {"text": "gone are two", "absent": ["a2", "a3"]}]);
+    cluster.reason_clauses = serde_json::from_value(clauses).unwrap();
+    assert_eq!(cluster.explain_no_leader(|_| true), "1 of 3 vote");
+    assert_eq!(cluster.explain_no_leader(|id| id == "a2"), "1 of 3 vote; gone are two");
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn advice_about_a_missing_seed_waits_for_half_a_minute() {
     for (seconds, has_advice) in [(0, false), (29, false), (30, true)] {
         let now = at(Duration::from_secs(seconds));
         machine.handle_timeout(now);
-        let reason = machine.reason(now);
+        let reason = machine.reason(now).to_string();
         assert!(reason.contains("has not joined yet") && reason.contains("restart") == has_advice, "{reason}");
     }
 }
@@ -92,7 +92,7 @@ fn a_seed_with_other_settings_is_not_reported_as_missing() {
         }
         deliver_messages(&mut machines, now);
     }
-    let reason = machines[0].1.reason(at(Duration::from_secs(31)));
+    let reason = machines[0].1.reason(at(Duration::from_secs(31))).to_string();
     assert_eq!(reason, "bootstrapping: a2 was started with expect = 5, this one with 2");
 }
 
@@ -132,8 +132,13 @@ fn new_agents_join_a_cluster_bootstrapped_by_a_single_agent() {
     let three = grown(&[1]);
     for (number, machine) in &three {
         assert_eq!(machine.durable().cluster, three[0].1.durable().cluster, "a{number}");
-        assert_eq!(machine.leader(), Some(&id("a1")), "a{number}: {}", machine.reason(at(Duration::from_secs(5))));
-        assert_eq!(machine.reason(at(Duration::from_secs(5))), "");
+        assert_eq!(
+            machine.leader(),
+            Some(&id("a1")),
+            "a{number}: {}",
+            machine.reason(at(Duration::from_secs(5))).to_string()
+        );
+        assert!(machine.reason(at(Duration::from_secs(5))).is_empty());
     }
 }
 
@@ -141,7 +146,7 @@ fn new_agents_join_a_cluster_bootstrapped_by_a_single_agent() {
 fn standalone_agents_that_kept_their_data_report_a_cluster_mismatch() {
     let three = grown(&[1, 2]);
     for (number, other) in [(0, "a2"), (1, "a1")] {
-        let reason = three[number].1.reason(at(Duration::from_secs(5)));
+        let reason = three[number].1.reason(at(Duration::from_secs(5))).to_string();
         assert!(reason.contains(&format!("this agent and {other} were started with data of different")), "{reason}");
     }
 }

@@ -19,6 +19,7 @@ use crate::Now;
 use crate::RunSuccess;
 use crate::durable::Durable;
 use crate::lease::Lease;
+use crate::no_leader::Reason;
 use crate::view::ConsulWitnessView;
 
 impl Leadership {
@@ -53,11 +54,11 @@ impl Leadership {
     }
 
     /// Explains why there is no leader, or what bootstrap is waiting for. Empty if there is no problem.
-    pub fn reason(&self, now: Now) -> String {
+    pub fn reason(&self, now: Now) -> Reason {
         if let Some(text) = self.bootstrap.reason() {
-            text
+            text.into()
         } else if self.leader().is_some() {
-            self.bootstrap.explain_split(&self.node).unwrap_or_default()
+            self.bootstrap.explain_split(&self.node).map_or_default(Into::into)
         } else {
             known_leader::explain_no_leader(&self.node, &self.election, now)
         }
@@ -95,7 +96,7 @@ impl Leadership {
     }
 
     /// Explains that too few of these voters are alive, if so.
-    pub(crate) fn explain_no_quorum(&self, voters: &[Voter]) -> Option<String> {
+    pub(crate) fn explain_no_quorum(&self, voters: &[Voter]) -> Option<Reason> {
         known_leader::explain_no_quorum(&self.node, voters)
     }
 

@@ -36,7 +36,7 @@ use quorate_proto::message::{Voter, Voters};
 
 use super::Rule;
 use super::node::Node;
-use crate::no_leader::MISSING;
+use crate::no_leader::Reason;
 
 /// Key of the alarm about too few voters that can lead.
 const ALARM: &str = "witnesses";
@@ -129,18 +129,20 @@ pub(crate) fn check_initial_voters(node: &Node, initial_voters: &[Voter]) -> Res
 }
 
 /// Explains why no live voter can become the leader.
-pub(crate) fn explain_no_candidate(node: &Node) -> String {
+pub(crate) fn explain_no_candidate(node: &Node) -> Reason {
     let voters = node.voters();
     let is_live = |v: &&Voter| node.is_member_live(&v.id);
     let (witnesses, agents): (Vec<&Voter>, Vec<&Voter>) = voters.iter().partition(|v| is_witness(node, &v.id));
     if !witnesses.iter().any(is_live) {
-        return "no voter is alive".to_owned();
+        return "no voter is alive".to_owned().into();
     }
     if agents.is_empty() {
         return "all voters are witnesses, which never become the leader: start one of them without role = \"witness\""
-            .to_owned();
+            .to_owned()
+            .into();
     }
-    format!("only witnesses are alive, which never become the leader; {MISSING}{}", names(agents.into_iter()))
+    Reason::from("only witnesses are alive, which never become the leader".to_owned())
+        .and_missing(agents.iter().map(|agent| agent.id.to_string()).collect())
 }
 
 fn names<'a>(voters: impl Iterator<Item = &'a Voter>) -> String {

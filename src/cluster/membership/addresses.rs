@@ -17,7 +17,7 @@ use super::{Membership, scale};
 use crate::Now;
 use crate::collections::Collect as _;
 use crate::member::MemberState;
-use crate::no_leader::NO_RESPONSE;
+use crate::no_leader::Clause;
 use crate::text::list;
 use crate::view::MemberView;
 
@@ -97,7 +97,7 @@ impl Membership {
     }
 
     /// Lists the unresponsive members and seeds with their addresses, or returns `None` if all respond.
-    pub fn describe_unresponsive(&self, seeds: &Seeds, members: &[MemberView]) -> Option<String> {
+    pub fn describe_unresponsive(&self, seeds: &Seeds, members: &[MemberView]) -> Option<Clause> {
         let down_members =
             || members.iter().filter(|member| member.state == MemberState::Down && member.gossip_addr.port() != 0);
         let mut unresponsive: Vec<String> =
@@ -107,7 +107,9 @@ impl Membership {
         let is_unlisted_seed =
             |addr: &SocketAddr| missing.contains(addr) && down_members().all(|it| it.gossip_addr != *addr);
         let member_count = unresponsive.len();
+        let mut absent: Vec<String> = down_members().map(|member| member.id.to_string()).collect();
         for (name, addrs) in seeds.iter().filter(|(_, addrs)| addrs.iter().all(is_unlisted_seed)) {
+            absent.push(name.clone());
             unresponsive.extend(addrs.iter().map(|addr| {
                 let location = self.describe(*addr);
                 if *name == addr.to_string() { location } else { format!("{name} at {location}") }
@@ -127,12 +129,12 @@ impl Membership {
             }
         });
         let live_members: Vec<String> = live_members.collect();
-        let suffix = if live_members.is_empty() {
-            String::new()
+        let text = format!("{} gets no response from {}", self.describe_self(), list(&unresponsive, LISTED_MAX));
+        Some(if live_members.is_empty() {
+            Clause { text, absent }
         } else {
-            format!(", but receives traffic from {}", list(&live_members, LISTED_MAX))
-        };
-        Some(format!("{} gets{NO_RESPONSE}{}{suffix}", self.describe_self(), list(&unresponsive, LISTED_MAX)))
+            format!("{text}, but receives traffic from {}", list(&live_members, LISTED_MAX)).into()
+        })
     }
 
     fn silence_timeout(&self) -> Duration {

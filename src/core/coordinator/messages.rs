@@ -458,9 +458,9 @@ pub enum Output {
     /// Send this attempt to a member. Call `handle_assign_failed` unless it accepts.
     Assign(Box<StartAttempt>, MemberId),
     /// Cancel a local run. `grace` overrides the run's own grace period.
-    Cancel { task: TaskName, run: RunId, cancelled_by: String, grace: Option<Duration> },
+    Cancel { task: TaskName, run: RunId, reason: task::CancelReason, grace: Option<Duration> },
     /// Send a cancellation to the run's executor. Call `handle_cancel_unanswered` if it does not respond.
-    CancelRemote { member: MemberId, run: RunId, cancelled_by: String, grace: Option<Duration> },
+    CancelRemote { member: MemberId, run: RunId, reason: task::CancelReason, grace: Option<Duration> },
     /// Terminate all local runs under this epoch, except those executed for another leader.
     StopRuns { epoch: Epoch, reason: String },
     /// Terminate the runs that this agent executes for another leader, and reject new ones.

@@ -33,6 +33,7 @@ use crate::ids::ResourceId;
 use crate::journal::{self, JournalEntry, JournalStart, RunInputs, RunPlacement};
 use crate::records::plans::PlanBasis;
 use crate::records::{self, Owner, PLAN};
+use crate::task::CancelReason;
 use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, speculative};
 
 /// How often to resend the cancellation of a delegated run.
@@ -70,7 +71,7 @@ pub(super) struct Attempt {
 /// A pending cancellation of a delegated run.
 #[derive(Debug)]
 struct PendingCancel {
-    cancelled_by: String,
+    reason: CancelReason,
     grace: Option<Duration>,
     resend_at: Duration,
 }
@@ -151,6 +152,7 @@ impl Attempt {
         if let WireOutcome::FailedServices(failed) = &end.outcome {
             state.tasks.run(self.entry.run).record_failed_services(&self.task, failed.clone());
         }
+        let has_init_failed = matches!(end.outcome, WireOutcome::InitFailure(_));
         let outcome: Outcome = end.outcome.into();
         if self.is_journaled {
             let keeps_fingerprint = match &self.basis {
@@ -176,7 +178,7 @@ impl Attempt {
             let is_empty = outcome == Outcome::Success && !has_changes;
             enabling::record_plan(&self.task, basis, end.fingerprint, is_empty, state);
         }
-        self.release_revision(&outcome, state);
+        self.release_revision(&outcome, has_init_failed, state);
         self.record_end(&outcome, end.interrupted, state);
         outcome
     }
@@ -184,6 +186,7 @@ impl Attempt {
     /// Finishes an attempt of an earlier leadership term. Returns its outcome, which becomes an interruption if the
     /// journal is missing it.
     fn end_late(&self, end: RunEnd, state: &mut State) -> Outcome {
+        let has_init_failed = matches!(end.outcome, WireOutcome::InitFailure(_));
         let mut outcome: Outcome = end.outcome.into();
         if self.is_journaled {
             // This agent may be the leader again, and may have recorded the success as it would for any previous leader.
@@ -198,7 +201,7 @@ impl Attempt {
             state.tasks.run(self.entry.run).record_process_exit(agent, end.exit_code, end.fingerprint, state.time.wall);
         }
         self.record_outcome(&outcome, end.exit_code, state);
-        self.release_revision(&outcome, state);
+        self.release_revision(&outcome, has_init_failed, state);
         outcome
     }
 
@@ -209,9 +212,9 @@ impl Attempt {
     }
 
     /// Records the outcome on the attempt's revision, and stops tracking that revision.
-    fn release_revision(&self, outcome: &Outcome, state: &mut State) {
+    fn release_revision(&self, outcome: &Outcome, has_init_failed: bool, state: &mut State) {
         revisions::record_outcome(self.entry.run, self, outcome, state);
-        revisions::end_attempt(&self.task, self.entry.run, &self.agent(state), outcome, state);
+        revisions::end_attempt(&self.task, self.entry.run, &self.agent(state), outcome, has_init_failed, state);
     }
 
     /// Builds the driver's report. Only a local attempt gets the `receipt`.
@@ -469,7 +472,7 @@ impl Runs {
     pub(super) fn cancel(
         &mut self,
         run: RunId,
-        cancelled_by: &str,
+        reason: CancelReason,
         grace: Option<Duration>,
         state: &mut State,
     ) -> Duration {
@@ -477,16 +480,10 @@ impl Runs {
         let grace_period = grace.unwrap_or(attempt.grace);
         if attempt.executor.is_some() {
             let grace = grace.or(self.cancels.get(&run).and_then(|pending| pending.grace));
-            self.cancels
-                .insert(run, PendingCancel { cancelled_by: cancelled_by.to_owned(), grace, resend_at: Duration::ZERO });
+            self.cancels.insert(run, PendingCancel { reason, grace, resend_at: Duration::ZERO });
             self.resend_cancels(state);
         } else {
-            state.emit(Output::Cancel {
-                task: attempt.task.clone(),
-                run,
-                cancelled_by: cancelled_by.to_owned(),
-                grace,
-            });
+            state.emit(Output::Cancel { task: attempt.task.clone(), run, reason, grace });
         }
         grace_period
     }
@@ -498,8 +495,8 @@ impl Runs {
             cancel.resend_at = now + CANCEL_RESEND_INTERVAL;
             if let Some(process) = self.attempts.get(run).and_then(|attempt| attempt.executor.as_ref()) {
                 let member = process.id.clone();
-                let cancelled_by = cancel.cancelled_by.clone();
-                state.emit(Output::CancelRemote { member, run: *run, cancelled_by, grace: cancel.grace });
+                let reason = cancel.reason.clone();
+                state.emit(Output::CancelRemote { member, run: *run, reason, grace: cancel.grace });
             }
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Limit;
 use super::consul_query::{ConsulQuery, RegexpQuery, ServiceQuery};
 use crate::extensible::is_default;
 
@@ -158,12 +159,21 @@ pub struct QueryFault {
     pub message: String,
     /// Whether the source responded but may have withheld data. `task accept-hidden` accepts such a response.
     pub may_be_filtered: bool,
+    /// The limit that the agent hit, if that is the cause.
+    pub limit: Option<Limit>,
 }
 
 impl QueryFault {
     /// Creates a fault for a source that returned no usable response.
     pub fn new(error: impl fmt::Display) -> Self {
-        Self { message: error.to_string(), may_be_filtered: false }
+        let message = error.to_string();
+        Self { limit: Limit::of_system_error(&message), message, may_be_filtered: false }
+    }
+
+    /// Returns this fault with a prefix before its message.
+    #[must_use]
+    pub fn prefixed(&self, prefix: impl fmt::Display) -> Self {
+        Self { message: format!("{prefix}: {self}"), ..*self }
     }
 }
 

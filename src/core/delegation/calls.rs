@@ -11,7 +11,7 @@ use crate::definition::{FailedServices, Fingerprint};
 use crate::ids::ResourceId;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
-use crate::task::{Outcome, RunId, TaskName};
+use crate::task::{CancelReason, Outcome, RunId, TaskName};
 
 /// The process that sends the request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -89,12 +89,16 @@ pub enum WireOutcome {
     Unchanged,
     Planned(String),
     Drifted(String),
-    Failure(String),
+    /// A failure of either kind below cluster version 14. Only `version_13` creates and reads it.
+    FailureVersion13(String),
     Interrupted(String),
     Cancelled(String),
     TimedOut(String),
     /// A success for all other services. Only a task with `per_service` has it.
     FailedServices(FailedServices),
+    Failure(String),
+    /// A failure of Terraform's `init`, which another machine may not have.
+    InitFailure(String),
 }
 
 impl std::convert::From<Outcome> for WireOutcome {
@@ -119,9 +123,11 @@ impl std::convert::From<WireOutcome> for Outcome {
             WireOutcome::Unchanged => Self::Unchanged,
             WireOutcome::Planned(text) => Self::Planned(text),
             WireOutcome::Drifted(text) => Self::Drifted(text),
-            WireOutcome::Failure(text) => Self::Failure(text),
+            WireOutcome::Failure(text) | WireOutcome::InitFailure(text) | WireOutcome::FailureVersion13(text) => {
+                Self::Failure(text)
+            }
             WireOutcome::Interrupted(text) => Self::Interrupted(text),
-            WireOutcome::Cancelled(text) => Self::from_cancellation(text),
+            WireOutcome::Cancelled(text) => Self::Cancelled(text),
             WireOutcome::TimedOut(text) => Self::TimedOut(text),
         }
     }
@@ -149,8 +155,8 @@ pub enum Call {
     ApprovedPlan { from: ExecutorProcess, run: RunId },
     /// From the leader: assigns a run. `start` is a `StartRecord` as JSON.
     Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
-    /// From the leader: cancels a run.
-    Cancel { run: RunId, cancelled_by: String, grace: Option<Duration> },
+    /// [`Self::Cancel`] below cluster version 14. Only `version_13` creates and reads it.
+    CancelVersion13 { run: RunId, cancelled_by: String, grace: Option<Duration> },
     /// From an executor: requests the run's revision. The reply is `Done` if there is none. With `picks_up_edits`,
     /// edits to the leader's local module files take effect.
     Revision { from: ExecutorProcess, run: RunId, picks_up_edits: bool },
@@ -184,6 +190,8 @@ pub enum Call {
     ReadUnsavedState { task: TaskName, run: RunId, offset: u64 },
     /// From the leader to any agent: this run's unsaved state must not be pushed anymore. Sent once, and may be lost.
     SetAsideUnsavedState { task: TaskName, run: RunId },
+    /// From the leader: cancels a run.
+    Cancel { run: RunId, reason: CancelReason, grace: Option<Duration> },
 }
 
 /// The response to a `Call`.

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use super::{
     BlockedTasks, Dependency, Duty, Eligibility, ExpectedWork, KeyChecks, Observations, Outages, Shortfalls, TaskScope,
 };
+use crate::definition::Limit;
 use crate::ids::TaskName;
 
 /// What one check of a dependency found.
@@ -20,6 +21,8 @@ use crate::ids::TaskName;
 pub struct CheckOutcome {
     /// The error message, if the check failed.
     pub failure: Option<String>,
+    /// The limit of a server that made the check fail.
+    pub limit: Option<Limit>,
     /// The tasks that are missing a prerequisite.
     pub blocked: BlockedTasks,
     /// Whether more checks are needed before the first result can be trusted.
@@ -30,7 +33,7 @@ impl CheckOutcome {
     /// Returns a failure that keeps this agent from executing these tasks.
     pub fn blocking_runs(reason: String, tasks: BTreeSet<TaskName>) -> Self {
         let blocked = BlockedTasks { as_executor: tasks, ..BlockedTasks::default() };
-        Self { failure: Some(reason), blocked, is_inconclusive: false }
+        Self { failure: Some(reason), blocked, ..Self::default() }
     }
 }
 
@@ -41,8 +44,8 @@ enum CheckResult {
     Pending,
     /// The dependency is usable.
     Passed,
-    /// The dependency is unusable, for this reason.
-    Failed(String),
+    /// The dependency is unusable, for this reason, which may be a limit.
+    Failed(String, Option<Limit>),
 }
 
 /// Which tasks this agent could run immediately, and why it cannot run the others.
@@ -130,18 +133,21 @@ impl DependencyChecks {
         }
         let was_awaited = is_current && self.stop_awaiting(dependency);
         let Some(last_result) = self.by_dependency.get_mut(&dependency) else { return false };
-        let result = outcome.failure.map_or(CheckResult::Passed, CheckResult::Failed);
+        let result = outcome.failure.map_or(CheckResult::Passed, |reason| {
+            let limit = outcome.limit.or_else(|| Limit::of_system_error(&reason));
+            CheckResult::Failed(reason, limit)
+        });
         let blocked = Arc::new(outcome.blocked);
         if self.blocked_by.insert(dependency, blocked.clone()) == Some(blocked) && *last_result == result {
             return was_awaited;
         }
         let check = dependency.as_str();
         match (&*last_result, &result) {
-            (CheckResult::Failed(_), CheckResult::Failed(_)) => {}
-            (_, CheckResult::Failed(reason)) => {
+            (CheckResult::Failed(..), CheckResult::Failed(..)) => {}
+            (_, CheckResult::Failed(reason, _)) => {
                 warn!(check, "task dependency check failed: {reason}");
             }
-            (CheckResult::Failed(_), _) => {
+            (CheckResult::Failed(..), _) => {
                 info!(check, "this agent can use {} again", dependency.name());
             }
             _ => {}
@@ -213,6 +219,15 @@ impl DependencyChecks {
 
     // What follows from it.
 
+    /// Returns the limits that made checks fail, by the name of the check.
+    pub fn limits(&self) -> BTreeMap<String, Limit> {
+        let limit = |(dependency, result): (&Dependency, &CheckResult)| match result {
+            CheckResult::Failed(_, limit) => Some((dependency.as_str().to_owned(), (*limit)?)),
+            CheckResult::Pending | CheckResult::Passed => None,
+        };
+        self.by_dependency.iter().filter_map(limit).collect_map()
+    }
+
     /// Returns what the latest checks could not use.
     pub fn outages(&self) -> &Outages {
         &self.outages
@@ -251,7 +266,7 @@ impl DependencyChecks {
         self.by_dependency.iter().filter_map(|(dependency, result)| match result {
             CheckResult::Pending => None,
             CheckResult::Passed => (*dependency != Dependency::Process).then_some((*dependency, None)),
-            CheckResult::Failed(reason) => Some((*dependency, Some(reason.as_str()))),
+            CheckResult::Failed(reason, _) => Some((*dependency, Some(reason.as_str()))),
         })
     }
 
@@ -269,7 +284,7 @@ impl DependencyChecks {
     pub fn eligibility(&self, is_unavailable: bool) -> Eligibility {
         let leader_checks =
             || self.by_dependency.iter().filter(|(dependency, _)| !self.delegates_runs || dependency.is_for_leader());
-        if leader_checks().any(|(_, result)| matches!(result, CheckResult::Failed(_))) {
+        if leader_checks().any(|(_, result)| matches!(result, CheckResult::Failed(..))) {
             Eligibility::Ineligible
         } else if is_unavailable || !self.tasks_loaded || leader_checks().any(|(_, it)| *it == CheckResult::Pending) {
             Eligibility::Unknown

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
+use crate::definition::Limit;
 use crate::definition::{Query, TaskSpec};
 use crate::ids::TaskName;
 
@@ -105,10 +106,9 @@ pub struct CheckFailures {
 }
 
 impl CheckFailures {
-    /// Classifies failed checks, given as name and error.
-    pub fn classify<'a>(failed: impl Iterator<Item = (&'a str, &'a str)>, is_limit: fn(&str) -> bool) -> Self {
-        let (limits, others): (Vec<_>, Vec<_>) = failed.partition(|(_, error)| is_limit(error));
-        let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect_set();
+    /// Classifies the names of the failed checks. `limits` has those that hit a limit.
+    pub fn new<'a>(failed: impl Iterator<Item = &'a str>, limits: &BTreeMap<String, Limit>) -> Self {
+        let other_checks = failed.filter(|check| !limits.contains_key(*check)).map(str::to_owned).collect_set();
         Self { hit_limit: !limits.is_empty(), other_checks }
     }
 

@@ -1,19 +1,15 @@
 //! The hold for a state that an apply could not save to a backend, which the leader then tries to push.
 
+use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Hold, ORPHAN_ADVICE, Reason, dismiss_command};
 use crate::extensible::Unencoded;
 use crate::ids::RunId;
 
-// An agent on 0.8.0 derives the status from these words, so they must not change.
-const RETRYING: &str = "Fix the backend: the leader keeps trying to push the file, and then releases the task. To push it \
-                        yourself, compare both states first, and log in to that agent";
-const CONFLICTS: &str = "The leader does not push it, because the backend";
-const IMPOSSIBLE: &str = "The leader cannot push it";
-
 /// What the leader does about a state that an apply could not save to a backend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
 #[serde(tag = "status", rename_all = "kebab-case")]
 pub enum PushStatus {
     /// The leader keeps trying, and then releases the hold.
@@ -35,28 +31,16 @@ impl Hold {
         let description = format!(
             "an apply could not save its state, so the stored state is stale. The state is in {file} on {agent}"
         );
-        let hold = Self::new(task, Reason::UnsavedState, format!("{description}. {RETRYING}")).with_run(run, &agent);
+        let text = format!(
+            "{description}. Fix the backend: the leader keeps trying to push the file, and then releases the task. To push it \
+             yourself, compare both states first, and log in to that agent"
+        );
+        let hold = Self::new(task, Reason::UnsavedState, text).with_run(run, &agent);
         Self {
             command: format!("{push} && {}", hold.command),
             push: Unencoded(Some(PushStatus::Retrying { description, command: push.to_owned() })),
             ..hold
         }
-    }
-
-    /// Completes a hold from a record of 0.8.0 or from another agent's message, which have the status only in the text.
-    #[must_use]
-    pub fn with_push_status(self) -> Self {
-        let from_text = || match self.text.strip_suffix(&format!(". {RETRYING}")) {
-            Some(description) => Some(PushStatus::Retrying {
-                description: description.to_owned(),
-                command: self.command.rsplit_once(" && ")?.0.to_owned(),
-            }),
-            None => {
-                [CONFLICTS, IMPOSSIBLE].iter().any(|words| self.text.contains(words)).then_some(PushStatus::Abandoned)
-            }
-        };
-        let push = Unencoded(self.push.0.clone().or_else(from_text));
-        Self { push, ..self }
     }
 
     /// Returns what the leader does about this hold's state, if the hold began as [`Self::unsaved_in_backend`].
@@ -92,7 +76,7 @@ impl Hold {
     /// Returns [`Self::unsaved_in_backend`] with the advice for a backend whose state has changed.
     pub fn with_conflict(&self, task: &str) -> Option<Self> {
         let advice = format!(
-            "{CONFLICTS} no longer has the version that the apply started from. \
+            "The leader does not push it, because the backend no longer has the version that the apply started from. \
              Someone may have changed the state, so compare both. Only if the apply itself wrote that version, run `{}` on \
              that agent. Otherwise that would undo the change: find the resources that only the file has, and {ORPHAN_ADVICE}",
             self.push_command()?
@@ -104,8 +88,8 @@ impl Hold {
     pub fn without_file(&self, task: &str) -> Option<Self> {
         let program = self.push_command()?.split(' ').next()?;
         let advice = format!(
-            "{IMPOSSIBLE}, because the file is gone or too large, or the task has another backend. Push it \
-             with `{program} state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
+            "The leader cannot push it, because the file is gone or too large, or the task has another backend. Push \
+             it with `{program} state push`, or find the resources that the run created, and {ORPHAN_ADVICE}"
         );
         self.with_advice(Some(PushStatus::Abandoned), &advice, dismiss_command(task))
     }
@@ -140,9 +124,6 @@ impl Hold {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::codec;
-    use serde_json::Value;
-
     use super::*;
 
     /// The register `hold/web` as 0.8.0 stores it: while the leader retries, after a conflict, and without the file.
@@ -165,26 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_that_the_previous_release_reads_are_worded_as_it_expects() {
-        let mut stored = serde_json::to_value(holds()).unwrap();
-        for hold in stored.as_array_mut().unwrap() {
-            hold.as_object_mut().unwrap().remove("push").unwrap();
-        }
-        assert_eq!(stored, serde_json::from_slice::<Value>(RECORDED).unwrap());
-    }
-
-    #[test]
     fn a_stored_status_does_not_depend_on_the_text() {
         for hold in holds() {
-            let reworded = Hold { text: format!("{IMPOSSIBLE}, for example"), ..hold };
+            let reworded = Hold { text: "The leader cannot push it, for example".to_owned(), ..hold };
             assert_eq!(serde_json::from_value::<Hold>(serde_json::to_value(&reworded).unwrap()).unwrap(), reworded);
         }
-    }
-
-    #[test]
-    fn a_hold_from_another_agent_gets_its_status_back() {
-        let received: Hold = codec::decode_frame(&codec::encode(&retrying()).unwrap()).unwrap();
-        assert_eq!(received.push_status(), None);
-        assert_eq!(received.with_push_status(), retrying());
     }
 }

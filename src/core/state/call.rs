@@ -8,7 +8,7 @@ use quorate_proto::{ClusterId, Epoch, MemberId};
 use super::list::StateSummary;
 use super::parts::PartSet;
 use super::token::Token;
-use crate::hold::Hold;
+use crate::hold::{Hold, PushStatus};
 use crate::ids::{RunId, TaskName};
 
 /// A task's latest run according to the run journal.
@@ -124,8 +124,8 @@ pub enum StateRequest {
     /// Reports that the run has no live process, so any remaining lock is stale. A stale apply lock adds a warning to
     /// the task. The response is [`StateResponse::Conflict`] if the task is then on hold.
     RunExited,
-    /// An agent places a hold on the task.
-    Hold(Hold),
+    /// [`Self::Hold`] below cluster version 14, without the push status. Only `version_13` creates and reads it.
+    HoldVersion13(Hold),
     /// Stages one part of a large value. A later request carries the manifest as its content.
     PutPart {
         /// The set that the part belongs to.
@@ -152,6 +152,8 @@ pub enum StateRequest {
     /// A run, or its agent, reports that the run changed nothing or saved its state. Releases its lock and withdraws its
     /// lost-apply warning.
     NothingLost(RunId),
+    /// An agent places a hold on the task. The encoding of a [`Hold`] omits its push status.
+    Hold(Hold, Option<PushStatus>),
 }
 
 impl StateCall {
@@ -205,7 +207,7 @@ impl fmt::Debug for StateRequest {
             Self::DismissUnsaved => f.write_str("DismissUnsaved"),
             Self::UploadUnsaved { content, .. } => write!(f, "UploadUnsaved({} bytes)", content.len()),
             Self::RunExited => f.write_str("RunExited"),
-            Self::Hold(hold) => write!(f, "Hold({:?})", hold.reason),
+            Self::Hold(hold, _) | Self::HoldVersion13(hold) => write!(f, "Hold({:?})", hold.reason),
             Self::PutPart { number, .. } => write!(f, "PutPart({number})"),
             Self::GetPart { number, .. } => write!(f, "GetPart({number})"),
         }

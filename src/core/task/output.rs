@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use quorate_cluster::collections::Collect as _;
+use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
@@ -340,6 +341,35 @@ impl Trigger {
     }
 }
 
+/// Why the leader stops an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub enum CancelReason {
+    /// The run is no longer wanted. The message identifies the caller or the cause.
+    Requested(String),
+    /// The run is a drift check or repeat that yields to another run, so it is only interrupted.
+    Preempted,
+}
+
+impl CancelReason {
+    /// Returns the human-readable message.
+    pub fn message(&self) -> &str {
+        match self {
+            Self::Requested(message) => message,
+            Self::Preempted => "another run is due",
+        }
+    }
+}
+
+impl From<CancelReason> for Outcome {
+    fn from(reason: CancelReason) -> Self {
+        match reason {
+            CancelReason::Requested(message) => Self::Cancelled(message),
+            CancelReason::Preempted => Self::Interrupted(reason.message().to_owned()),
+        }
+    }
+}
+
 /// The outcome of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -363,12 +393,6 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the outcome of an attempt that was stopped on request. A drift check or repeat that the leader stopped
-    /// for another run is only interrupted.
-    pub fn from_cancellation(reason: String) -> Self {
-        if reason == super::preemption::REASON { Self::Interrupted(reason) } else { Self::Cancelled(reason) }
-    }
-
     /// Returns the result and error of a run whose last attempt had this outcome.
     pub fn result(&self) -> (RunResult, Option<String>) {
         match self.clone() {

@@ -14,9 +14,6 @@ use super::task_state::{BufferState, Moment, Run, TaskState};
 use super::task_states::TaskStates;
 use super::{NoExecutor, RunKind, TaskOutput, Trigger};
 
-/// The reason with which a check or repeat is canceled. Its executor reports it back, possibly to the next leader.
-pub(crate) const REASON: &str = "another run is due";
-
 /// The maximum delay before an interrupted check is repeated.
 const REPEAT_DELAY: Duration = Duration::from_mins(1);
 

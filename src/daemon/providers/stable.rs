@@ -22,7 +22,7 @@ pub(super) async fn render_with_placeholders<T: Templated>(
     let mut rendered_by_template = BTreeMap::new();
     for template in templates {
         let cached_lookup =
-            |lookup| std::future::ready(responses.get(&lookup).cloned().ok_or(FetchError(String::new())));
+            |lookup| std::future::ready(responses.get(&lookup).cloned().ok_or(FetchError::from(String::new())));
         if let Ok(rendered) = render(&template, env, true, cached_lookup).await {
             rendered_by_template.insert(template.1, rendered.texts.1);
         }

@@ -12,6 +12,7 @@ use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome
 use quorate_core::delegation::exits::Receipt;
 use quorate_core::delegation::{AssignmentDecision, LeaderResponse, RunDecision};
 use quorate_core::registry::{apply_agent_overrides, localize_module, module_directory};
+use quorate_core::task::CancelReason;
 use quorate_core::task::{RunId, RunKind, StartAttempt};
 use quorate_guardian::RunKey;
 use quorate_proto::{Epoch, MemberId};
@@ -60,10 +61,10 @@ impl Executor {
                 Ok(()) => Reply::Done,
                 Err(reason) => Reply::Rejected(reason),
             },
-            Call::Cancel { run, cancelled_by, grace } => {
+            Call::Cancel { run, reason, grace } => {
                 let task = self.leases.runs.lock().get(&run).map(|it| it.task.clone());
                 if let Some(task) = task {
-                    self.runner.cancel(&task, run, &cancelled_by, grace);
+                    self.runner.cancel(&task, run, &reason, grace);
                 }
                 Reply::Done
             }
@@ -296,7 +297,7 @@ impl Executor {
         for run in stale_runs {
             let Some(task) = self.leases.runs.lock().get(&run).map(|it| it.task.clone()) else { continue };
             info!(task = task.as_str(), %run, %epoch, "not starting run: the leader changed");
-            self.runner.cancel(&task, run, "the leader changed", None);
+            self.runner.cancel(&task, run, &CancelReason::Requested("the leader changed".to_owned()), None);
             self.leases.changed.notify_waiters();
         }
     }

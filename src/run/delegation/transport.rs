@@ -6,7 +6,9 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::task::CancelReason;
 use quorate_core::task::{RunId, StartAttempt};
+use quorate_core::version_13;
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::{Control, RUNS_PATH};
 use quorate_proto::{MemberId, codec};
@@ -79,14 +81,16 @@ impl Transport {
     }
 
     /// Requests that a member cancel a run. Returns whether it responded.
-    pub async fn cancel(&self, member: &MemberId, run: RunId, cancelled_by: String, grace: Option<Duration>) -> bool {
-        self.send(member, &Call::Cancel { run, cancelled_by, grace }, CANCEL_TIMEOUT).await.is_some()
+    pub async fn cancel(&self, member: &MemberId, run: RunId, reason: CancelReason, grace: Option<Duration>) -> bool {
+        self.send(member, &Call::Cancel { run, reason, grace }, CANCEL_TIMEOUT).await.is_some()
     }
 
     /// Calls another member. Returns `None` on timeout.
     pub async fn send(&self, target: &MemberId, call: &Call, timeout: Duration) -> Option<Reply> {
-        let address = self.views.borrow().members.iter().find(|member| member.id == *target)?.gossip_addr;
-        let request = ApiRequest::from_member(&self.me, "POST", RUNS_PATH, codec::encode(call).unwrap_or_default());
+        let view = self.views.borrow().clone();
+        let address = view.members.iter().find(|member| member.id == *target)?.gossip_addr;
+        let body = codec::encode(&*version_13::write_call(call, &view.version)).unwrap_or_default();
+        let request = ApiRequest::from_member(&self.me, "POST", RUNS_PATH, body);
         let response = self.control.request(address, request, timeout).await?;
         // A different version may respond differently, or not at all.
         if response.status == 200 { codec::decode_frame(&response.body).ok() } else { None }

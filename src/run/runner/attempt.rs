@@ -55,6 +55,7 @@ impl<'a> Attempt<'a> {
             is_guardian_lost,
             exit_code,
             failed_services,
+            has_init_failed,
         } = self.attempt().await;
         if let (RunKind::Inspect, Some(OneOffResult::Plan(plan))) = (start.kind, &mut client_result) {
             plan.append(&Box::pin(hidden_inputs::warnings(runner, start)).await);
@@ -68,6 +69,8 @@ impl<'a> Attempt<'a> {
         let mut end = attempt::completion_report(start, outcome, fingerprint, counts_as_run, exit_code);
         if let Some(failed) = failed_services {
             end.outcome = WireOutcome::FailedServices(failed);
+        } else if has_init_failed && let WireOutcome::Failure(error) = end.outcome {
+            end.outcome = WireOutcome::InitFailure(error);
         }
         RunOutcome { end: (!is_guardian_lost).then_some(end), result: client_result }
     }
@@ -131,6 +134,7 @@ impl<'a> Attempt<'a> {
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
             failed_services: OnceLock::new(),
+            has_init_failed: false.into(),
             was_killed: false.into(),
             may_have_lost_changes: false.into(),
             me: &runner.me,
@@ -151,7 +155,12 @@ impl<'a> Attempt<'a> {
             runner.authority.delegated_leases.report_changes(start.run, changes).await;
         }
         let exit_code = run.exit_code.into_inner();
-        AttemptResult { exit_code, failed_services: run.failed_services.into_inner(), ..result }
+        AttemptResult {
+            exit_code,
+            failed_services: run.failed_services.into_inner(),
+            has_init_failed: run.has_init_failed.into_inner(),
+            ..result
+        }
     }
 
     /// Records the start metric and opens the trace. Only the leader records the metric, even for a delegated run.
@@ -350,6 +359,7 @@ struct AttemptResult {
     is_guardian_lost: bool,
     exit_code: Option<i32>,
     failed_services: Option<FailedServices>,
+    has_init_failed: bool,
 }
 
 impl From<Outcome> for AttemptResult {
@@ -362,6 +372,7 @@ impl From<Outcome> for AttemptResult {
             is_guardian_lost: false,
             exit_code: None,
             failed_services: None,
+            has_init_failed: false,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use quorate_base::runtime;
-use quorate_core::task::Outcome;
+use quorate_core::task::{CancelReason, Outcome};
 
 /// Why a run or process did not complete normally.
 #[derive(Debug, Clone)]
@@ -12,8 +12,8 @@ pub(super) enum AttemptError {
     Interrupted(String),
     /// The run failed, for example because a process could not be started.
     Failed(String),
-    /// The run was canceled. The message identifies the caller.
-    Cancelled(String),
+    /// The run was canceled.
+    Cancelled(CancelReason),
     /// The run timed out. The message is human-readable.
     TimedOut(String),
     /// The guardian was lost. A process may still be alive, so the run must not be journaled as finished.
@@ -25,7 +25,7 @@ impl From<AttemptError> for Outcome {
         match attempt_error {
             AttemptError::Interrupted(reason) | AttemptError::GuardianLost(reason) => Self::Interrupted(reason),
             AttemptError::Failed(error) => Self::Failure(error),
-            AttemptError::Cancelled(cancelled_by) => Self::from_cancellation(cancelled_by),
+            AttemptError::Cancelled(reason) => reason.into(),
             AttemptError::TimedOut(text) => Self::TimedOut(text),
         }
     }
@@ -40,11 +40,8 @@ impl AttemptError {
     /// Returns the human-readable message.
     pub(super) fn message(&self) -> &str {
         match self {
-            Self::Interrupted(text)
-            | Self::Failed(text)
-            | Self::Cancelled(text)
-            | Self::TimedOut(text)
-            | Self::GuardianLost(text) => text,
+            Self::Interrupted(text) | Self::Failed(text) | Self::TimedOut(text) | Self::GuardianLost(text) => text,
+            Self::Cancelled(reason) => reason.message(),
         }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_core::definition::duration;
+use quorate_core::task::CancelReason;
 use quorate_core::task::RunId;
 use tokio_util::sync::CancellationToken;
 
@@ -29,8 +30,8 @@ pub(super) struct Interruption {
 
 #[derive(Debug, Default)]
 struct StopRequest {
-    /// Who canceled the run.
-    cancelled_by: String,
+    /// Why the run was first canceled.
+    reason: Option<CancelReason>,
     /// The time between SIGINT and SIGKILL, if it differs from the run's own.
     grace: Option<Duration>,
     /// The deadline, by `Now::mono`, and the configured timeout.
@@ -58,12 +59,10 @@ impl Interruption {
         self.stop_request().deadline = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
     }
 
-    pub(super) fn cancel(&self, cancelled_by: &str, grace: Option<Duration>) {
+    pub(super) fn cancel(&self, reason: CancelReason, grace: Option<Duration>) {
         {
             let mut request = self.stop_request();
-            if request.cancelled_by.is_empty() {
-                cancelled_by.clone_into(&mut request.cancelled_by);
-            }
+            request.reason.get_or_insert(reason);
             request.grace = grace.or(request.grace);
         }
         self.token.cancel();
@@ -77,8 +76,8 @@ impl Interruption {
     /// Fails if the run was canceled or timed out, so no further step may start.
     pub(super) fn check(&self) -> Result<(), AttemptError> {
         let request = self.stop_request();
-        if self.token.is_cancelled() {
-            return Err(AttemptError::Cancelled(request.cancelled_by.clone()));
+        if let Some(reason) = &request.reason {
+            return Err(AttemptError::Cancelled(reason.clone()));
         }
         match request.deadline {
             Some((expires_at, timeout)) if clock::now().mono >= expires_at => {
@@ -113,7 +112,7 @@ impl Interruption {
             }
         };
         tokio::select! {
-            () = self.token.cancelled() => AttemptError::Cancelled(self.stop_request().cancelled_by.clone()),
+            () = self.token.cancelled() => self.check().expect_err("a canceled run has a reason"),
             () = timer => AttemptError::TimedOut(timeout_message(deadline.map_or(Duration::ZERO, |(_, timeout)| timeout))),
         }
     }
@@ -134,13 +133,13 @@ mod tests {
         let interruption = interruptions.for_run(run);
         interruption.start_timeout(Some(Duration::from_hours(1)));
         assert!(interruption.check().is_ok());
-        interruptions.for_run(run).cancel("cancelled by a", None);
-        interruptions.for_run(run).cancel("cancelled by b", Some(Duration::ZERO));
+        interruptions.for_run(run).cancel(CancelReason::Requested("cancelled by a".to_owned()), None);
+        interruptions.for_run(run).cancel(CancelReason::Requested("cancelled by b".to_owned()), Some(Duration::ZERO));
         assert!(
-            matches!(interruption.check(), Err(AttemptError::Cancelled(cancelled_by)) if cancelled_by == "cancelled by a")
+            matches!(interruption.check(), Err(AttemptError::Cancelled(reason)) if reason.message() == "cancelled by a")
         );
         assert!(
-            matches!(interruption.triggered().await, AttemptError::Cancelled(cancelled_by) if cancelled_by == "cancelled by a")
+            matches!(interruption.triggered().await, AttemptError::Cancelled(reason) if reason.message() == "cancelled by a")
         );
         assert_eq!(interruption.grace(), Some(Duration::ZERO), "the second one was in a hurry");
         interruptions.remove(run);

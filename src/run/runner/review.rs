@@ -12,6 +12,7 @@ use quorate_core::plan::actions::summary_text;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{CONTENT_MAX, StateResponse, UNSPLIT_MAX};
+use quorate_core::task::CancelReason;
 use quorate_core::task::report::FAILED_WITH;
 use quorate_guardian::Exit;
 use quorate_terraform::PLAN_FILE;
@@ -210,11 +211,11 @@ impl PlanReview<'_> {
                 return Ok(ReviewDecision::Apply);
             }
             Verdict::DiffersFromPreview => {
-                return Err(AttemptError::Cancelled(format!(
+                return Err(AttemptError::Cancelled(CancelReason::Requested(format!(
                     "cancelled before the apply: the plan ({summary}) has different actions from the one \
                      that was shown. View it with `quorate task logs {task}`; `quorate task retry {task}` or \
                      the next trigger applies the revision"
-                )));
+                ))));
             }
             Verdict::NeedsApproval => {}
         }

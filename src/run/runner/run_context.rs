@@ -14,6 +14,7 @@ use quorate_core::state::Token;
 use quorate_core::task::{RunKind, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
 use quorate_proto::MemberId;
+use quorate_terraform::StepKind;
 use tracing::{debug, warn};
 
 use super::attempt_error::{AttemptError, blocking};
@@ -46,6 +47,8 @@ pub(super) struct RunContext<'a> {
     pub(super) exit_code: Mutex<Option<i32>>,
     /// The report of a command that failed for some services only.
     pub(super) failed_services: OnceLock<FailedServices>,
+    /// Whether the attempt fails because `init` did.
+    pub(super) has_init_failed: AtomicBool,
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
     /// Whether an apply may have made a change that the stored state does not have.
@@ -58,6 +61,12 @@ pub(super) struct RunContext<'a> {
 }
 
 impl RunContext<'_> {
+    /// Records that the attempt fails because of this step, and returns the heading of its error, as CTS words it.
+    pub(super) fn record_failed_step(&self, step: StepKind) -> String {
+        self.has_init_failed.store(step == StepKind::Init, Ordering::Relaxed);
+        format!("error tf-{} for '{}'", step.as_str(), self.start.task)
+    }
+
     /// Returns the run's role in a deployment, if any.
     pub(super) fn deployment_role(&self) -> Option<quorate_core::revision::DeploymentRunKind> {
         self.revision.as_ref()?.deployment_role()

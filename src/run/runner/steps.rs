@@ -1,5 +1,7 @@
 //! Executes the steps that [`quorate_terraform::Run`] selects, from `init` to the handlers.
 
+use std::sync::atomic::Ordering;
+
 use quorate_core::attempt::{self, PlanSource, SavedPlan};
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::plan::actions::Invocation;
@@ -139,7 +141,10 @@ impl Steps<'_> {
         loop {
             match steps.next() {
                 Action::Done(Ok(())) => return Ok(pending_approval),
-                Action::Done(Err(error)) => return Err(AttemptError::failed(error)),
+                Action::Done(Err(error)) => {
+                    run.has_init_failed.store(steps.has_init_failed(), Ordering::Relaxed);
+                    return Err(AttemptError::failed(error));
+                }
                 Action::MarkInitialized => {
                     if let Err(error) = initialized::mark_initialized(run.dir(), &workspace.binary) {
                         debug!(task = task.as_str(), %error, "the next run will initialize again");

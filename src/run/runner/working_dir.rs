@@ -195,7 +195,7 @@ impl WorkingDir<'_> {
         if result.exit == Exit::Code(0) {
             Ok(())
         } else {
-            Err(AttemptError::Failed(result.with_tail(&format!("error tf-init for '{}'", self.run.start.task))))
+            Err(AttemptError::Failed(result.with_tail(&self.run.record_failed_step(StepKind::Init))))
         }
     }
 

@@ -10,6 +10,7 @@ use quorate_core::state::parts::Manifest;
 use quorate_core::state::{
     CONTENT_MAX, Leadership, StateCall, StateResponse, StateResponseFuture, StateService, UNSPLIT_MAX,
 };
+use quorate_core::version_13;
 use quorate_peer::api_request::ApiResponse;
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
@@ -83,7 +84,7 @@ impl ClusterState {
     /// Handles another agent's request as the leader. With `may_forward`, a follower forwards it to its leader, which
     /// does not forward it again.
     pub async fn handle_peer_request(&self, body: &[u8], may_forward: bool) -> ApiResponse {
-        let response = match codec::decode_frame::<StateCall>(body) {
+        let response = match codec::decode_frame(body).map(version_13::read_state_call) {
             Ok(call) if may_forward => self.inner.handle_or_forward(call, false).await,
             Ok(call) => self.inner.handler.handle(call).await,
             Err(error) => StateResponse::Invalid(error.to_string()),
@@ -171,10 +172,12 @@ impl SingleMessageService {
             }
         }
         let routes = Routes { connections: &self.control, agent: &view.observer, leader, members };
-        routes.send(&call).await.unwrap_or_else(|| {
-            StateResponse::NoLeader(
-                if view.reason.is_empty() { "leadership is changing" } else { &view.reason }.to_owned(),
-            )
+        routes.send(&version_13::write_state_call(call, &view.version)).await.unwrap_or_else(|| {
+            StateResponse::NoLeader(if view.reason.is_empty() {
+                "leadership is changing".to_owned()
+            } else {
+                view.reason.to_string()
+            })
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::limit::Limit;
+use quorate_core::definition::{Limit, QueryFault};
 
 /// The reason that a Consul request failed. The messages never contain a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -137,9 +137,28 @@ impl ConsulError {
         }
     }
 
+    /// Returns the limit that this error points to.
+    pub fn limit(&self) -> Option<Limit> {
+        match self {
+            Self::Unreachable { why, .. } => Limit::of_connection_error(why),
+            Self::Response { status, body } => Limit::of_response(*status, body),
+            Self::File { why, .. } => Limit::of_system_error(why),
+            Self::OpenFileLimit(_) => Some(Limit::OpenFiles),
+            Self::Service(_, cause)
+            | Self::PermissionCheck(cause)
+            | Self::UnverifiedPermissions { refusal: cause, .. } => cause.limit(),
+            _ => None,
+        }
+    }
+
+    /// Returns the fault of a query that failed with this error.
+    pub(super) fn to_fault(&self) -> QueryFault {
+        QueryFault { message: self.to_string(), may_be_filtered: self.is_withheld_by_acl(), limit: self.limit() }
+    }
+
     /// Whether Consul or a proxy rejected the request because of a rate limit.
     pub(super) fn is_rate_limit(&self) -> bool {
-        matches!(self, Self::Response { .. }) && Limit::from_error(&self.to_string()) == Some(Limit::RequestRate)
+        matches!(self, Self::Response { .. }) && self.limit() == Some(Limit::RequestRate)
     }
 
     /// Whether this machine may have hit Consul's connection limit. Consul then closes the connection, often after
@@ -151,6 +170,24 @@ impl ConsulError {
             Self::Response { status: 429, body } => !body.is_empty() && !body.contains("rate limit exceeded"),
             Self::OpenFileLimit(_) => true,
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_a_fault_is_that_of_its_innermost_cause() {
+        let rejected = |status| Box::new(ConsulError::Response { status, body: String::new() });
+        for (error, limit) in [
+            (ConsulError::Service("web".to_owned(), rejected(429)), Some(Limit::RequestRate)),
+            (ConsulError::PermissionCheck(rejected(429)), Some(Limit::RequestRate)),
+            (ConsulError::Service("too many requests".to_owned(), rejected(500)), None),
+            (ConsulError::OpenFileLimit(64), Some(Limit::OpenFiles)),
+        ] {
+            assert_eq!(error.to_fault().limit, limit, "{error}");
         }
     }
 }

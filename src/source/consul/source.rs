@@ -77,12 +77,7 @@ impl Source for Consul {
 
     fn health(&self) -> Health {
         let super::Health { faults, waiting, skipped: skipped_services } = self.watcher.health();
-        let fault = |(query, error): (_, ConsulError)| {
-            (
-                Query::Consul(query),
-                QueryFault { may_be_filtered: error.is_withheld_by_acl(), message: error.to_string() },
-            )
-        };
+        let fault = |(query, error): (_, ConsulError)| (Query::Consul(query), error.to_fault());
         let warning = |name| {
             format!(
                 "skipping service {name:?}, because Consul rejects its name in requests; register it under \
@@ -116,7 +111,7 @@ impl Source for Consul {
             let (probe, watch_faults) = &mut *self.probe.lock().await;
             let mut failures = probe.check(self.client(), queries.clone(), last_inputs).await;
             watch_faults.add_to(&mut failures, self.watcher.health().faults, &queries, self.client()).await;
-            let Some(fault) = failures.values().next().cloned().map(QueryFault::new) else { return Ok(()) };
+            let Some(fault) = failures.values().next().map(ConsulError::to_fault) else { return Ok(()) };
             Err(ProbeFailure { fault, queries: failures.into_keys().map(Query::Consul).collect_set() })
         })
     }

@@ -10,6 +10,7 @@ use quorate_base::http_client::Route;
 use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_base::tls::{self, CaSource};
+use quorate_core::definition::Limit;
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use reqwest::{Response, Url};
 use serde::de::DeserializeOwned;
@@ -44,6 +45,8 @@ pub(super) struct Connection {
     pub(super) follows_redirects: bool,
     /// The maximum number of idle connections; `None`: no limit.
     pub(super) max_idle: Option<usize>,
+    /// Whether a 429 or a closed connection means that the server allows this address no more connections.
+    pub(super) limits_connections: bool,
 }
 
 /// A client for one server.
@@ -55,6 +58,7 @@ pub(super) struct Client {
     route: Route,
     headers: HeaderMap,
     environment: Arc<dyn PollEnvironment>,
+    limits_connections: bool,
 }
 
 impl Client {
@@ -68,9 +72,10 @@ impl Client {
         let setup_failure = |reason| Failure::new(format_args!("cannot query {name}: {reason}"));
         let server = parse_address(&connection.address).map_err(|error| setup_failure(error.to_string()))?;
         let headers = connection.header_map().map_err(setup_failure)?;
+        let limits_connections = connection.limits_connections;
         let (http, route) =
             runtime::spawn_blocking(move || connection.http_client(server)).await.map_err(setup_failure)?;
-        Ok(Self { name, http, route, headers, environment })
+        Ok(Self { name, http, route, headers, environment, limits_connections })
     }
 
     /// Returns the connection pool, without the credentials in the headers.
@@ -119,7 +124,12 @@ impl Client {
         let failure = Failure::new(format_args!("{} returned {status}{path_suffix}", self.name))
             .with_retry_after(retry_after::from_response(status, response.headers(), clock::wall()));
         let body = self.body(response).await.unwrap_or_default();
-        Err(Failure { status: Some(status.as_u16()), ..failure }.with_output(&self.redact(&error_message(&body))))
+        let message = self.redact(&error_message(&body));
+        let limit = match status.as_u16() {
+            429 if self.limits_connections => Some(Limit::Connections),
+            status => Limit::of_response(status, &message),
+        };
+        Err(Failure { status: Some(status.as_u16()), ..failure }.with_limit(limit).with_output(&message))
     }
 
     /// Reads the body of a response.
@@ -159,12 +169,9 @@ impl Client {
     }
 
     fn transport_failure(&self, error: &reqwest::Error) -> Failure {
-        Failure::new(format_args!(
-            "{} did not respond: {}{}",
-            self.name,
-            tls::format_causes(error),
-            self.route.proxy_hint()
-        ))
+        let causes = tls::format_causes(error);
+        Failure::new(format_args!("{} did not respond: {causes}{}", self.name, self.route.proxy_hint()))
+            .with_limit(if self.limits_connections { Limit::of_connection_error(&causes) } else { None })
     }
 
     /// Redacts the poll's secrets and the credentials, which a server may echo.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_cluster::text::{Keep, one_line, truncate};
+use quorate_core::definition::Limit;
 use quorate_core::definition::{Instance, PodEndpoints, QueryFault, duration};
 use tokio_util::sync::DropGuard;
 
@@ -153,6 +154,12 @@ impl Failure {
         let Some(delay) = retry_after else { return self };
         Self { retry_after, ..self }
             .with_advice(&format!("Retry-After delays the next poll by {}", duration::show(delay)))
+    }
+
+    /// Sets the limit that the agent hit, if there is one.
+    pub(super) fn with_limit(mut self, limit: Option<Limit>) -> Self {
+        self.fault.limit = limit.or(self.fault.limit);
+        self
     }
 
     /// Appends advice on how to fix the failure.

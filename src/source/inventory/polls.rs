@@ -187,7 +187,7 @@ impl PollState {
         if let Some(last_poll) = self.last_poll.as_ref().filter(|last_poll| last_poll.started_at >= self.configured_at)
             && let Some((failure, _)) = &last_poll.failure
         {
-            let fault = QueryFault::new(format_args!("recovering from an outage: {}", failure.fault));
+            let fault = failure.fault.prefixed("recovering from an outage");
             self.recovery = Some((fault, now + last_poll.duration() + self.retry_delay(last_poll)));
         }
         self.last_poll = Some(Poll { started_at, finished_at: now, failure: None });

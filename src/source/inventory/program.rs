@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use quorate_base::runtime;
 use quorate_base::script;
+use quorate_core::definition::Limit;
 use tokio_util::sync::DropGuard;
 
 use super::lister::{Failure, Host, InstanceList, Lister, PollEnvironment, PollResult, ProgramOutput};
 use super::output;
-use crate::limit::Limit;
 
 /// The program of one inventory.
 pub(super) struct Program {
@@ -30,8 +30,8 @@ impl Lister for Program {
                 Err(failure) => failure,
             };
             // Health reports omit the program's output.
-            if let Some(limit) = Limit::from_error(&failure.excerpt) {
-                return Err(failure.with_advice(limit.symptom()));
+            if let Some(limit) = Limit::of_output(&failure.excerpt) {
+                return Err(failure.with_limit(Some(limit)).with_advice(limit.symptom()));
             }
             Err(with_crlf_advice(failure, &self.argv, &*environment).await)
         })

@@ -8,6 +8,7 @@ use quorate_base::runtime;
 use quorate_base::secret::{SecretString, without_credentials};
 use quorate_base::text_file;
 use quorate_base::tls::TlsProblem;
+use quorate_core::definition::Limit;
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -57,7 +58,7 @@ pub enum VaultError {
         /// The causes, joined.
         reason: String,
     },
-    /// Vault returned an error status. `Limit::from_error` matches on this wording, also in older agents.
+    /// Vault returned an error status.
     #[error("Vault answered {status} for {path:?}: {message}")]
     Rejected {
         /// The HTTP status.
@@ -89,6 +90,12 @@ pub enum VaultError {
 }
 
 impl VaultError {
+    /// Returns the limit that Vault's response points to.
+    pub fn limit(&self) -> Option<Limit> {
+        let Self::Rejected { status, message, .. } = self else { return None };
+        Limit::of_response(*status, message)
+    }
+
     /// Whether the same request may work later.
     pub(super) fn is_transient(&self) -> bool {
         matches!(

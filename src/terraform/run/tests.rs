@@ -41,6 +41,14 @@ fn init_is_tried_once_more_after_the_missing_workspace_is_made() {
     pass(&mut run, StepKind::WorkspaceNew);
     step(&mut run, StepKind::Init, Exit::Code(1), "", missing);
     failed(&mut run, "error tf-init for 'edge': exit status 1\n\nError: Currently selected");
+    assert!(run.has_init_failed());
+}
+
+#[test]
+fn the_failure_of_a_later_step_is_no_init_failure() {
+    let mut run = run(false);
+    step(&mut run, StepKind::Apply, Exit::Code(1), "", "error tf-init for 'edge', says a provisioner");
+    assert!(matches!(run.next(), Action::Done(Err(_))) && !run.has_init_failed());
 }
 
 #[test]

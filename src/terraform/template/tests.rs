@@ -235,9 +235,9 @@ async fn resolve(settings: &Settings, has_vault: bool) -> Result<Settings, Rende
         Lookup::Key(path) if path == "fw/user" => Ok(json!(" admin\n")),
         Lookup::Key(_) => Ok(Value::Null),
         Lookup::Secret(path) if path == "kv/fw" => Ok(json!({"data": {"password": "hunter2", "port": 7}})),
-        Lookup::Secret(path) if path == "down" => Err(FetchError("sealed".to_owned())),
+        Lookup::Secret(path) if path == "down" => Err(FetchError::from("sealed".to_owned())),
         Lookup::SecretWrite(_, data) => Ok(json!({"data": data.0, "auth": {"client_token": "made"}})),
-        Lookup::File(path) => Err(FetchError(format!("nobody asks for {path}"))),
+        Lookup::File(path) => Err(FetchError::from(format!("nobody asks for {path}"))),
         Lookup::Secret(_) => Ok(json!({"data": {"data": {"token": "b3Blbg==", "api-key": "k 1"}, "metadata": {}}})),
     };
     render(settings, &env(), has_vault, fetch).await.map(|filled| filled.texts)

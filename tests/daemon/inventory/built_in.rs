@@ -63,6 +63,20 @@ fn a_pod_name_identifies_an_instance_but_never_reaches_or_triggers_a_task() {
 }
 
 #[test]
+fn a_429_gets_the_advice_for_the_limit_of_its_server() {
+    let addr = accept(|mut stream| {
+        Request::read(&stream);
+        write!(stream, "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\n\r\n")
+    });
+    for (kind, setting) in [("nomad", "http_max_conns_per_client"), ("kubernetes", "rpc_rate")] {
+        let sandbox = Sandbox::new();
+        let agent = sandbox.start(&config(&format!("{kind} {{ address = \"http://{addr}\" }}")));
+        agent.wait_leading();
+        until("the problem has its advice", || agent.json("/v1/attention").to_string().contains(setting));
+    }
+}
+
+#[test]
 fn a_nomad_check_counts_for_every_service_that_defines_it() {
     // In both allocations, the check of `admin` fails at first. Only in `same` is that of `web` identical.
     let server = Server::start(|path, step| {

@@ -9,6 +9,7 @@ use quorate_core::delegation::exits::Receipt;
 use quorate_core::delegation::{
     AssignmentDecision, DelegatedRuns, DelegationRules, DelegationTiming, LeaderResponse, RunDecision,
 };
+use quorate_core::task::CancelReason;
 use quorate_core::task::{Outcome, RunId, StartAttempt};
 use quorate_proto::MemberId;
 
@@ -160,7 +161,7 @@ impl World {
         true
     }
 
-    pub(super) fn cancel_on_member(&mut self, leader: ProcessId, member: &MemberId, run: RunId, by: String) {
+    pub(super) fn cancel_on_member(&mut self, leader: ProcessId, member: &MemberId, run: RunId, by: CancelReason) {
         let to = self.life_of_member(member);
         let serve = move |world: &mut Self, answer: Callback<()>| {
             world.cancel(to.unwrap(), run, by);

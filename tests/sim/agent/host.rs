@@ -753,9 +753,9 @@ impl World {
             }
             Output::Run(start) => self.deliver_after(life, 100, move |world| world.execute(life, &start)),
             Output::Assign(start, member) => self.assign(life, *start, &member),
-            Output::Cancel { run, cancelled_by, .. } => self.cancel(life, run, cancelled_by),
-            Output::CancelRemote { member, run, cancelled_by, .. } => {
-                self.cancel_on_member(life, &member, run, cancelled_by);
+            Output::Cancel { run, reason, .. } => self.cancel(life, run, reason),
+            Output::CancelRemote { member, run, reason, .. } => {
+                self.cancel_on_member(life, &member, run, reason);
             }
             Output::StopRuns { epoch, .. } => {
                 process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::cluster::{DiskFault, View};
+use quorate_core::definition::Limit;
 use quorate_core::definition::TaskSpec;
 use quorate_core::health::{
     BlockedTasks, CheckFailures, CheckOutcome, ClusterHealth, Dependency, DependencyChecks, Drawbacks,
@@ -20,9 +21,6 @@ use super::eligibility::{Missing, PUSH, SCRIPT};
 use super::health::Defect;
 use super::scenario::{self, MODULE, MS, SECOND};
 use super::world::{ProcessId, World};
-
-/// The error of a check that hits a connection limit.
-const AT_LIMIT: &str = "too many connections";
 
 /// What one process knows about its own health and its cluster's.
 pub(super) struct Probes {
@@ -108,14 +106,14 @@ impl World {
     }
 
     fn check_consul(&self, life: ProcessId, tasks: &[TaskSpec]) -> CheckOutcome {
-        let failure = if self.outages.is_leader_limited && self.leader() == Some(life) {
-            AT_LIMIT
+        let (failure, limit) = if self.outages.is_leader_limited && self.leader() == Some(life) {
+            ("too many connections", Some(Limit::Connections))
         } else if self.outages.disconnected.contains(&life.host) {
-            "no response"
+            ("no response", None)
         } else {
             return CheckOutcome::default();
         };
-        let mut outcome = CheckOutcome { failure: Some(failure.to_owned()), ..CheckOutcome::default() };
+        let mut outcome = CheckOutcome { failure: Some(failure.to_owned()), limit, ..CheckOutcome::default() };
         for task in tasks {
             outcome.blocked.add_failed_queries(task, &task.queries().iter().collect::<Vec<_>>());
         }
@@ -139,7 +137,7 @@ impl World {
         checks.record_unmet_requirements(
             blocked.as_executor.iter().map(|task| (task.clone(), "no such file".to_owned())).collect(),
         );
-        CheckOutcome { blocked, is_inconclusive, failure: None }
+        CheckOutcome { blocked, is_inconclusive, ..CheckOutcome::default() }
     }
 
     fn check_device(&mut self, life: ProcessId) -> CheckOutcome {
@@ -220,7 +218,7 @@ impl World {
         let process = self.hosts[host].process.as_ref().filter(|process| process.queued_while_stopped.is_none())?;
         let (Probes { checks, verdict, disk_fault, is_ready, .. }, view) = (&process.probes, process.cluster.view());
         let is_unavailable = !view.formed || disk_fault.is_some() || process.coordinator.leadership().is_stopping();
-        let failed = checks.results().filter_map(|(check, error)| Some((check.as_str(), error?)));
+        let failed = checks.results().filter_map(|(check, error)| error.map(|_| check.as_str()));
         let breaks_ties = self.scenario.defect != Some(Defect::NoTieIsBroken);
         let eligibility = EligibilityReport {
             eligibility: checks.eligibility(is_unavailable),
@@ -231,7 +229,7 @@ impl World {
             },
             missing_blocks: checks.missing_blocks().map(|blocks| blocks.keys().cloned().collect()),
             drawbacks: Drawbacks { has_slow_disk: view.has_slow_disk && breaks_ties, ..Drawbacks::default() },
-            failures: CheckFailures::classify(failed, |error| error == AT_LIMIT),
+            failures: CheckFailures::new(failed, &checks.limits()),
             outages: verdict.local_report().shortfalls.as_ref().map(|_| checks.outages().clone()),
         };
         let mut report = MemberReport::clone(verdict.local_report());

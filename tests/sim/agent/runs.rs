@@ -10,6 +10,7 @@ use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::Work;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use quorate_core::task::CancelReason;
 use quorate_core::task::{Outcome, RunId, RunKind, StartAttempt};
 use quorate_proto::Epoch;
 
@@ -64,7 +65,7 @@ pub(super) struct Attempt {
     pub(super) is_delegated: bool,
     /// The pinned module revision.
     pub(super) pinned: Option<PinnedRevision>,
-    cancelled_by: Option<String>,
+    cancelled_by: Option<CancelReason>,
     /// The result for the caller.
     result: Option<OneOffResult>,
 }
@@ -188,7 +189,7 @@ impl World {
             process.lease.filter(|lease| lease.epoch() == start.epoch && start.epoch > process.guardian.stopped_until)
         };
         if let Some(by) = cancelled_by.clone() {
-            return self.end_attempt(life, run, Outcome::from_cancellation(by));
+            return self.end_attempt(life, run, by.into());
         }
         if !lease.is_some_and(|lease| lease.is_live(margin, now)) {
             return self.end_attempt(life, run, Outcome::Interrupted("no lease".to_owned()));
@@ -237,7 +238,7 @@ impl World {
         self.poll_child(number);
     }
 
-    pub(super) fn cancel(&mut self, life: ProcessId, run: RunId, by: String) {
+    pub(super) fn cancel(&mut self, life: ProcessId, run: RunId, by: CancelReason) {
         // The attempt may not have reached the runner yet.
         self.deliver_after(life, 200, move |world| {
             if let Some(attempt) = world.process(life).unwrap().attempts.get_mut(&run) {
@@ -365,7 +366,7 @@ impl World {
             self.checks.note_success(&start, self.scenario.loses_no_result());
         }
         let outcome = match (cancelled, kill_at, status) {
-            (Some(by), ..) => Outcome::from_cancellation(by),
+            (Some(by), ..) => by.into(),
             (_, None, _) => exit_outcome,
             _ if timed_out => Outcome::TimedOut("it took too long".to_owned()),
             (.., Some(status)) if start.is_success_after_stop(status, self.rules) => Outcome::Success,

@@ -105,7 +105,7 @@ impl World {
     fn reasons(&self) -> String {
         let real = self.real();
         let describe = |h: &super::host::Host| {
-            let reason = h.process.as_ref().map_or("not running", |p| p.cluster.view().reason.as_str());
+            let reason = h.process.as_ref().map_or("not running".to_owned(), |p| p.cluster.view().reason.to_string());
             let left = h.live_lease(real).map_or(Duration::ZERO, |lease| lease.remaining(h.now(real)));
             format!("{}: {reason} ({left:?})", h.id)
         };

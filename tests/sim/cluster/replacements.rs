@@ -202,9 +202,11 @@ fn replacements_without_data_report_the_current_voters_and_the_survivor() -> Che
         fleet.wait_until("g finds the survivor", 4 * SETTLE, |fleet| {
             let view = fleet.view("g");
             assert!(["", "d e f"].contains(&ids(&view.voter_set).as_str()));
-            view.has_stranded_learners && view.reason.contains("the data is on f;")
+            view.has_stranded_learners && view.reason.to_string().contains("the data is on f;")
         })?;
-        assert!(fleet.view("g").reason.contains("missing: d, e;") && fleet.view("f").no_data_advice.is_none());
+        assert!(
+            fleet.view("g").reason.to_string().contains("missing: d, e;") && fleet.view("f").no_data_advice.is_none()
+        );
         fleet.reboot("g", SECOND)?;
     }
     Ok(())

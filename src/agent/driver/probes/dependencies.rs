@@ -56,7 +56,7 @@ impl Probe for SourceProbe {
         let mut failed_queries = BTreeSet::new();
         for result in join_all(probes).await {
             if let Err(ProbeFailure { fault, queries }) = result {
-                failure.get_or_insert(fault.message);
+                failure.get_or_insert(fault);
                 failed_queries.extend(queries);
             }
         }
@@ -65,7 +65,8 @@ impl Probe for SourceProbe {
         for task in &requirements.tasks {
             blocked.add_failed_queries(&task.spec, &task.queries.intersection(&failed_queries).collect::<Vec<_>>());
         }
-        CheckOutcome { failure, blocked, ..CheckOutcome::default() }
+        let limit = failure.as_ref().and_then(|fault| fault.limit);
+        CheckOutcome { failure: failure.map(|fault| fault.message), limit, blocked, ..CheckOutcome::default() }
     }
 }
 

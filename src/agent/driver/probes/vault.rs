@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_base::http_client::timeout_after_lookup;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::definition::Limit;
 use quorate_core::health::{CheckOutcome, Dependency};
 use quorate_core::task::TaskName;
 use quorate_run::Secrets;
@@ -42,6 +43,7 @@ pub(super) struct VaultProbe {
 #[derive(Clone)]
 struct FailedRetry {
     reason: String,
+    limit: Option<Limit>,
     next_retry_at: Instant,
 }
 
@@ -80,29 +82,39 @@ impl VaultProbe {
     async fn check_secrets(&mut self, requirements: &Requirements) -> CheckOutcome {
         let mut result = match self.check_permissions(requirements).await {
             Ok(result) => result,
-            Err(reason) => return block_dependent_tasks(self.dependency(), reason, requirements),
+            Err((reason, limit)) => {
+                return CheckOutcome { limit, ..block_dependent_tasks(self.dependency(), reason, requirements) };
+            }
         };
         self.retry_templates(requirements, &result.blocked.as_executor).await;
         let tasks = requirements
             .task_names_where(|task| task.vault_templates.iter().any(|(_, text)| self.failures.contains_key(text)));
         result.blocked.as_executor.extend(tasks.iter().cloned());
-        result.failure = result.failure.or_else(|| Some(self.failures.values().next()?.reason.clone()));
+        if result.failure.is_none()
+            && let Some(failed) = self.failures.values().next()
+        {
+            result.failure = Some(failed.reason.clone());
+            result.limit = failed.limit;
+        }
         self.observations.findings.send_if_modified(|findings| findings.observe_missing_secrets(tasks));
         result
     }
 
     /// Checks access to each secret. An `Err` affects every task that uses Vault.
-    async fn check_permissions(&mut self, requirements: &Requirements) -> Result<CheckOutcome, String> {
-        let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
+    async fn check_permissions(
+        &mut self,
+        requirements: &Requirements,
+    ) -> Result<CheckOutcome, (String, Option<Limit>)> {
+        let client = self.runner.environment.resolver.vault().map_err(|error| (error.to_string(), None))?;
         let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
         let Some(response) = timeout_after_lookup(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await
         else {
-            return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
+            return Err((format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()), None));
         };
-        let denied = response.map_err(|error| error.to_string())?;
+        let denied = response.map_err(|error| (error.to_string(), error.limit()))?;
         let Some(reason) = denied.values().next() else { return Ok(CheckOutcome::default()) };
         let tasks = requirements.task_names_where(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
-        Ok(CheckOutcome::blocking_runs(reason.to_string(), tasks))
+        Ok(CheckOutcome { limit: reason.limit(), ..CheckOutcome::blocking_runs(reason.to_string(), tasks) })
     }
 
     /// Renders the templates that failed here or on a peer, except for the tasks that are missing a permission.
@@ -133,7 +145,8 @@ impl VaultProbe {
                 && template::lookups(template, true)
                     .is_ok_and(|all| all.keys().filter(|it| it.is_vault()).count() == 1);
         let next_retry_at = Instant::now() + if is_harmless { Duration::ZERO } else { SLOW_RETRY_INTERVAL };
-        Some((text.clone(), FailedRetry { reason: error.to_string(), next_retry_at }))
+        let limit = if let RenderError::Fetch(_, _, cause) = &error { cause.limit } else { None };
+        Some((text.clone(), FailedRetry { reason: error.to_string(), limit, next_retry_at }))
     }
 }
 

@@ -3,7 +3,6 @@
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{AttentionKind, Cluster, ClusterTasksBody, ProblemBody, SourceFaultBody};
 use quorate_cluster::collections::Sort as _;
-use quorate_cluster::no_leader;
 
 use crate::cli::color::clean;
 use crate::cli::status::attention::resources_to_check;
@@ -60,7 +59,7 @@ pub(super) fn list_held_resources(problems: &[ProblemBody], rows: &mut [Digest<'
 
 /// Explains why there is no leader, without the clauses that only list members that have their own paragraph.
 pub(super) fn no_leader_reason(cluster: &Cluster, problems: &[ProblemBody]) -> String {
-    no_leader::explanation_without(&cluster.reason, |name| {
+    cluster.explain_no_leader(|name| {
         let id = cluster.members.iter().find(|it| it.gossip_address == name).map_or(name, |it| &it.id);
         problems
             .iter()

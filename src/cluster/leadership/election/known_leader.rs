@@ -9,7 +9,7 @@ use super::{Election, Role};
 use crate::Now;
 use crate::leadership::node::Node;
 use crate::leadership::{version, witness};
-use crate::no_leader::{MISSING, NO_QUORUM};
+use crate::no_leader::Reason;
 
 /// The leader that this agent knows.
 #[derive(Debug, Clone, Default)]
@@ -32,38 +32,38 @@ impl KnownLeader {
 }
 
 /// Explains that too few of these voters are alive, if so.
-pub(crate) fn explain_no_quorum(node: &Node, voters: &[Voter]) -> Option<String> {
+pub(crate) fn explain_no_quorum(node: &Node, voters: &[Voter]) -> Option<Reason> {
     // A new data directory with a voter's ID has no vote.
     let is_live = |v: &Voter| v.instance == node.me.instance && v.id == node.me.id || node.peers.is_voter_live(v);
-    let missing: Vec<&str> = voters.iter().filter(|v| !is_live(v)).map(|v| v.id.as_str()).collect();
+    let missing: Vec<String> = voters.iter().filter(|v| !is_live(v)).map(|v| v.id.to_string()).collect();
     let (total, alive) = (voters.len(), voters.len() - missing.len());
     let quorum_size = node.quorum().votes_needed(total);
     (alive < quorum_size && !node.is_solo).then(|| {
-        format!(
-            "{NO_QUORUM}{alive} of {total} voters are alive, {quorum_size} are needed; {MISSING}{}",
-            missing.join(", ")
-        )
+        Reason::no_quorum(format!("{alive} of {total} voters are alive, {quorum_size} are needed")).and_missing(missing)
     })
 }
 
 /// Explains why there is no known leader.
-pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> String {
+pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> Reason {
     if let Some(reason) = explain_no_quorum(node, &node.voters()) {
-        return reason + &super::consul_witness::status::explain(node, &election.consul_witness);
+        return reason.and(super::consul_witness::status::explain(node, &election.consul_witness));
     }
     if let Some(fault) = &node.disk.fault {
-        return fault.to_string();
+        return fault.to_string().into();
     }
     if node.acceptor.quiet_until() > now.mono {
-        return "waiting for leases granted before the restart to expire".to_owned();
+        return "waiting for leases granted before the restart to expire".to_owned().into();
     }
-    match &election.role {
+    let text = match &election.role {
         Role::PreClaiming(_) | Role::Claiming(_) => "this agent is requesting an epoch from the voters".to_owned(),
         Role::Leading(_) => "this agent won an epoch and is recovering the replicated state".to_owned(),
         Role::Follower => match election.succession.first_candidate(node) {
             Some(id) if id == node.me.id => "this agent is next in line".to_owned(),
             Some(id) => format!("waiting for {id}, the lowest live ID, to claim leadership"),
-            None => version::explain_too_old(node).unwrap_or_else(|| witness::explain_no_candidate(node)),
+            None => {
+                return version::explain_too_old(node).map_or_else(|| witness::explain_no_candidate(node), Into::into);
+            }
         },
-    }
+    };
+    text.into()
 }

@@ -59,7 +59,7 @@ fn a_witness_never_claims_leadership_and_reports_the_reason() {
         assert!(matches!(witness.election.role(), Role::Follower), "after {seconds} s");
     }
     assert_eq!(
-        witness.reason(at(Duration::from_mins(10))),
+        witness.reason(at(Duration::from_mins(10))).to_string(),
         "only witnesses are alive, which never become the leader; missing: a2"
     );
     assert_eq!(witness.election.poll_timeout(&witness.node), None, "it does not even wake for it");

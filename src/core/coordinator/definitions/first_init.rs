@@ -11,14 +11,10 @@ use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::coordinator::state::State;
 use crate::registry::TaskRevision;
-use crate::task::Outcome;
 
-/// The error text with which executors of every release report an `init` failure.
-const INIT_ERROR: &str = "error tf-init for ";
-
-/// Returns the commands that let another agent try, or `None` if something else failed or there is no other agent.
-pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcome, state: &State) -> Option<String> {
-    if !revision.needs_validation() || !matches!(outcome, Outcome::Failure(error) if error.contains(INIT_ERROR)) {
+/// Returns the commands that let another agent try `init`, or `None` if this was not the first `init` or there is no other agent.
+pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, state: &State) -> Option<String> {
+    if !revision.needs_validation() {
         return None;
     }
     let task = &revision.spec.name;

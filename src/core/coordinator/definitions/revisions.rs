@@ -405,7 +405,14 @@ pub(crate) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
 
 /// Stops tracking a finished attempt's revision. If the revision is not validated yet and its last validation attempt
 /// failed, rejects it so that runs fall back to the current revision.
-pub(crate) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
+pub(crate) fn end_attempt(
+    task: &TaskName,
+    run: RunId,
+    agent: &MemberId,
+    outcome: &Outcome,
+    has_init_failed: bool,
+    state: &mut State,
+) {
     if let Some(RevisionInUse { revision, owner, attempt, kind, may_reject, .. }) =
         state.term.revisions.by_run.remove(&run)
         && may_reject
@@ -418,7 +425,7 @@ pub(crate) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome
             RunKind::Inspect | RunKind::Prepare => format!("`quorate task inspect {task}` shows the error"),
             _ => format!("`quorate task logs -run {run} {task}` shows the error"),
         };
-        if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
+        if has_init_failed && let Some(advice) = first_init::advice(&revision, agent, state) {
             reason = format!("{reason}. {advice}");
             state.tasks.histories().set_advice(task, run, advice);
         }

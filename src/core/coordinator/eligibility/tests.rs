@@ -273,7 +273,7 @@ impl Leader {
             cluster: None,
             has_live_lease: true,
             caught_up: true,
-            reason: String::new(),
+            reason: String::new().into(),
             alarms: Vec::new(),
             consul_witness: None,
             version: ClusterVersion::default(),

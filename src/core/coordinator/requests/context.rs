@@ -19,6 +19,7 @@ use crate::records::plans::{ApprovalDecision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::registry::Submission;
 use crate::rules::Rule;
+use crate::task::CancelReason;
 use crate::task::{RunId, SeenNames, TaskError, TaskName, Trigger, speculative};
 
 /// The API rejects new tasks beyond this count, to bound the store's size. Each task has up to 20 registers besides its
@@ -201,7 +202,8 @@ impl<'a> Context<'a> {
         if let Some((run, started)) = state.tasks.requests().cancel_one_off(&target_task, &message) {
             info!(task = task.as_str(), %run, by = %caller, "one-off run canceled");
             state.events.record_cancel(task, run, &message, &state.tasks);
-            let grace_period = started.then(|| self.runs.cancel(run, &message, grace, state));
+            let grace_period =
+                started.then(|| self.runs.cancel(run, CancelReason::Requested(message.clone()), grace, state));
             let start_time = state.time.wall;
             let trigger = Trigger::Request.as_str().to_owned();
             return Ok(CancellationReport {
@@ -218,7 +220,9 @@ impl<'a> Context<'a> {
         let message = event.error.clone().unwrap_or(message);
         info!(task = task.as_str(), run = %event.id, by = %caller, force, "run canceled");
         state.events.record_cancel(task, event.id, &message, &state.tasks);
-        let grace_period = cancellation.has_process.then(|| self.runs.cancel(event.id, &message, grace, state));
+        let grace_period = cancellation
+            .has_process
+            .then(|| self.runs.cancel(event.id, CancelReason::Requested(message.clone()), grace, state));
         if !cancellation.is_task_deleted && state.settings.rules.is_enabled(Rule::CancelOutlivesLeader) {
             state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancellation, caller))]);
         }

@@ -8,6 +8,7 @@ use tracing::info;
 use crate::coordinator::runs::Runs;
 use crate::coordinator::state::State;
 use crate::coordinator::{CallId, ChangeError, Request, RunMode};
+use crate::task::CancelReason;
 use crate::task::manual::ManualRun;
 use crate::task::speculative::base_task_name;
 
@@ -38,6 +39,6 @@ pub(crate) fn abandon(caller: CallId, runs: &mut Runs, state: &mut State) {
     let Some((run, _)) = state.tasks.requests().cancel_one_off(&task_name, CANCEL_REASON) else { return };
     info!(task = base_task_name(&task_name), %run, "inspection {CANCEL_REASON}");
     if let Some(grace) = runs.get(run).map(|attempt| attempt.grace.min(MAX_GRACE)) {
-        runs.cancel(run, CANCEL_REASON, Some(grace), state);
+        runs.cancel(run, CancelReason::Requested(CANCEL_REASON.to_owned()), Some(grace), state);
     }
 }

@@ -21,6 +21,7 @@ use crate::definition::spec::Executor;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Assignment, Delegations, RemoteAttempt};
 use crate::journal;
+use crate::task::CancelReason;
 use crate::task::{AdoptedRun, ExecutorOptions, RunId, RunKind, StartAttempt, TaskName, Trigger};
 
 /// How often to check for unresponsive members and for runs that are guaranteed to have exited.
@@ -474,7 +475,7 @@ fn resend_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut
         && state.tasks.requests().cancel(task, &reason, state.time.moment()).is_ok()
     {
         state.events.record_cancel(task, run, &reason, &state.tasks);
-        runs.cancel(run, &reason, None, state);
+        runs.cancel(run, CancelReason::Requested(reason), None, state);
     }
 }
 

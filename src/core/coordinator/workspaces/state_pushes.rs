@@ -15,6 +15,7 @@ use crate::coordinator::state::leader_state::ActivePush;
 use crate::coordinator::{ChangeError, OneOffResult, TaskEventKind, workspaces};
 use crate::extensible::Unencoded;
 use crate::hold::{Hold, HoldChange, PushStatus};
+use crate::task::CancelReason;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, RunId, TaskName};
 use crate::workspace::unsaved::PushResult;
@@ -40,7 +41,8 @@ pub(crate) fn advance(cx: &mut Context<'_>) {
                 push.is_cancelled = !stands(&push.hold, &holds);
                 if push.is_cancelled {
                     // `state push` ignores SIGINT.
-                    cx.runs.cancel(push.run, "cancelled because the hold was released", Some(Duration::ZERO), cx.state);
+                    let reason = CancelReason::Requested("cancelled because the hold was released".to_owned());
+                    cx.runs.cancel(push.run, reason, Some(Duration::ZERO), cx.state);
                 }
             }
             None if holds.is_empty() || !workspaces::stores_state_locations(cx.state) => {

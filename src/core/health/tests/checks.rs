@@ -128,6 +128,19 @@ fn passing(dependencies: &[Dependency], delegates_runs: bool, scope: TaskScope) 
     checks
 }
 
+#[test]
+fn a_check_hits_a_limit_if_its_client_or_the_system_says_so() {
+    use crate::definition::Limit;
+    let mut checks = DependencyChecks::new(false);
+    checks.require(&[StorageKey, Target, WorkingDir].into());
+    let no_files = Some("cannot write: Too many open files (os error 24)".to_owned());
+    checks.finish_check(WorkingDir, CheckOutcome { failure: no_files, ..failure("t") }, true);
+    checks.finish_check(Target, CheckOutcome { limit: Some(Limit::RequestRate), ..failure("t") }, true);
+    checks.finish_check(StorageKey, failure("t"), true);
+    let expected = [(Target, Limit::RequestRate), (WorkingDir, Limit::OpenFiles)];
+    assert_eq!(checks.limits(), expected.map(|(check, limit)| (check.as_str().to_owned(), limit)).into());
+}
+
 fn failure(task: &str) -> CheckOutcome {
     CheckOutcome::blocking_runs("it failed".to_owned(), [task.into()].into())
 }

@@ -139,7 +139,7 @@ fn a_tick_during_a_check_runs_after_it() {
 }
 
 fn preempted() -> Outcome {
-    Outcome::from_cancellation(preemption::REASON.to_owned())
+    crate::task::CancelReason::Preempted.into()
 }
 
 #[test]

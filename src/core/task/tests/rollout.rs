@@ -69,7 +69,7 @@ fn a_drift_check_gives_up_its_target_and_is_repeated() {
     assert_eq!(world.preempted, []);
     world.request("same").unwrap();
     assert_eq!(world.preempted.len(), 1);
-    world.end("checked", Outcome::from_cancellation(preemption::REASON.to_owned()));
+    world.end("checked", crate::task::CancelReason::Preempted.into());
     world.end("same", Outcome::Success);
     world.pass(60.0);
     assert_eq!(world.active(), ["checked"]);

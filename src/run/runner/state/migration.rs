@@ -192,11 +192,7 @@ impl StateMigration<'_> {
         for kind in [StepKind::Init, step] {
             stdout = self.run_backend_step(kind, &self.workspace.env).await?.map_err(|message| {
                 let reason = "OpenTofu must encrypt or decrypt the task's state before it is moved";
-                AttemptError::Failed(format!(
-                    "error tf-{} for '{}': {message}\n\n{reason}",
-                    kind.as_str(),
-                    self.run.start.task
-                ))
+                AttemptError::Failed(format!("{}: {message}\n\n{reason}", self.run.record_failed_step(kind)))
             })?;
         }
         if needs_push {

@@ -508,7 +508,7 @@ fn read_error(
     step: StepKind,
     message: &str,
 ) -> AttemptError {
-    let heading = format!("error tf-{} for '{}'", step.as_str(), run.start.task);
+    let heading = run.record_failed_step(step);
     // One line, so that all of it is the cause. The rest of Terraform's message suggests unrelated fixes.
     if let Some(denial) = consul_denial(&source.backend, message) {
         let permission = read_permission(consul_path(&source.backend));

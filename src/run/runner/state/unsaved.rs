@@ -254,7 +254,12 @@ fn unsaved_state_hold(task: &str, run: RunId, me: &MemberId, dir: &Path, binary:
 }
 
 fn hold_call(task: &TaskName, hold: Hold, me: &MemberId) -> StateCall {
-    StateCall { task: task.clone(), caller: StateCaller::Agent(me.clone()), request: StateRequest::Hold(hold) }
+    let push_status = hold.push_status().cloned();
+    StateCall {
+        task: task.clone(),
+        caller: StateCaller::Agent(me.clone()),
+        request: StateRequest::Hold(hold, push_status),
+    }
 }
 
 async fn mark_reported(dir: PathBuf, run: RunId) {

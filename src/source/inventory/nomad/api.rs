@@ -320,5 +320,5 @@ fn connection(settings: &Nomad, environment: &dyn PollEnvironment) -> Connection
     let headers = token.into_iter().chain(basic_auth.map(|it| ("authorization", basic_auth_header(&it)))).collect();
     let address = settings.address.as_ref().map(|it| it.expose().to_owned()).or_else(|| variable("NOMAD_ADDR"));
     let address = address.unwrap_or_else(|| "http://127.0.0.1:4646".to_owned());
-    Connection { address, tls, headers, ..Connection::default() }
+    Connection { address, tls, headers, limits_connections: true, ..Connection::default() }
 }

@@ -35,30 +35,27 @@ pub(crate) fn view(node: &Node, election: &Election) -> Option<ConsulWitnessView
 }
 
 /// Explains why this agent cannot become the leader without the other agent.
-pub(crate) fn explain(node: &Node, consul_witness: &ConsulWitness) -> String {
+pub(crate) fn explain(node: &Node, consul_witness: &ConsulWitness) -> Option<String> {
     let ConsulWitness { configured, last_read, last_failure: failure, .. } = consul_witness;
     if !configured {
-        return String::new();
+        return None;
     }
     if let Some(failure) = failure {
-        return format!("; the Consul witness is not responding: {}", failure.reason);
+        return Some(format!("the Consul witness is not responding: {}", failure.reason));
     }
-    match last_read.as_ref().map(|last_read| &last_read.contents) {
-        _ if !node.uses_consul_witness() => "; the Consul witness is not in effect yet".to_owned(),
-        None => "; querying the Consul witness".to_owned(),
+    Some(match last_read.as_ref().map(|last_read| &last_read.contents) {
+        _ if !node.uses_consul_witness() => "the Consul witness is not in effect yet".to_owned(),
+        None => "querying the Consul witness".to_owned(),
         Some(WitnessContents::Record(record))
             if !may_list_only_self(node, &WitnessContents::Record(record.clone())) =>
         {
             let listed_voters: Vec<&str> = record.members.iter().map(|voter| voter.id.as_str()).collect();
-            format!(
-                "; the Consul witness lists {}, which may have newer data than this agent",
-                listed_voters.join(", ")
-            )
+            format!("the Consul witness lists {}, which may have newer data than this agent", listed_voters.join(", "))
         }
-        Some(WitnessContents::Record(_)) => "; requesting the Consul witness's vote".to_owned(),
-        Some(WitnessContents::Missing) => "; the Consul witness is missing".to_owned(),
-        Some(WitnessContents::Unreadable(reason)) => format!("; the Consul witness cannot be read: {reason}"),
-    }
+        Some(WitnessContents::Record(_)) => "requesting the Consul witness's vote".to_owned(),
+        Some(WitnessContents::Missing) => "the Consul witness is missing".to_owned(),
+        Some(WitnessContents::Unreadable(reason)) => format!("the Consul witness cannot be read: {reason}"),
+    })
 }
 
 /// Raises an alarm while the Consul witness would not let one agent continue after the loss of the other.

@@ -69,7 +69,7 @@ fn exactly_one_agent_leads_during_a_partition() {
     pair.pass(5_000);
     assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
     assert!(pair.writes(1, "alone"));
-    let why = pair.machines[&2].reason(pair.now());
+    let why = pair.machines[&2].reason(pair.now()).to_string();
     assert!(why.contains("lists a1, which may have newer data than this agent"), "{why}");
     pair.heal();
     pair.pass(3_000);
@@ -110,7 +110,7 @@ fn a_consul_outage_only_raises_an_alarm_until_an_agent_also_fails() {
     pair.stop(1);
     pair.pass(10_000);
     assert_eq!(pair.leader(), None);
-    let why = pair.machines[&2].reason(pair.now());
+    let why = pair.machines[&2].reason(pair.now()).to_string();
     assert!(why.contains("the Consul witness is not responding"), "{why}");
     pair.without_consul.clear();
     pair.pass(3_000);

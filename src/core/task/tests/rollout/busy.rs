@@ -80,7 +80,7 @@ fn a_run_that_replaces_an_overdue_check_is_not_skipped() {
         world.pass(60.0);
         world.register("stable:2");
         world.register("stable:1");
-        world.end("t", Outcome::from_cancellation(preemption::REASON.to_owned()));
+        world.end("t", crate::task::CancelReason::Preempted.into());
         assert_eq!(world.started().skip_if_fingerprint.is_none(), corrects);
     }
 }

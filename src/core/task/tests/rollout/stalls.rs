@@ -54,7 +54,7 @@ fn a_stalled_repeat_is_interrupted_once_and_followed_by_a_full_recorded_run() {
         }
         world.pass(1.0);
         assert_eq!((world.reason("lb"), world.preempted.len()), (Some("running"), 1));
-        world.end("lb", Outcome::from_cancellation(preemption::REASON.to_owned()));
+        world.end("lb", crate::task::CancelReason::Preempted.into());
         assert_eq!(world.active(), ["lb"], "it keeps its turn on the target");
         assert_eq!(world.starts[0].instance_changes.as_ref().unwrap().added.len(), 2 + usize::from(has_change));
         world.pass(100.0);
@@ -115,7 +115,7 @@ fn a_stalled_drift_check_starts_again_with_twice_the_time_until_one_is_quick() {
             assert_eq!(world.preempted, []);
             world.pass(1.0);
             assert_eq!((stalled_after(&world, "a"), world.preempted.drain(..).count()), (Some(30), 1));
-            world.end("a", Outcome::from_cancellation(preemption::REASON.to_owned()));
+            world.end("a", crate::task::CancelReason::Preempted.into());
         }
         world.pass(takes);
         world.end("a", Outcome::Success);
