@@ -45,6 +45,7 @@ mod runs;
 mod snapshot;
 mod summary;
 mod sync;
+mod task_warnings;
 mod tasks;
 mod wait;
 
@@ -93,6 +94,7 @@ pub use self::runs::{
 pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
 pub use self::summary::{StatusSummary, SummaryStatus};
 pub use self::sync::{ObstacleBody, SyncBody};
+pub use self::task_warnings::{TaskWarnings, WarningKind};
 pub use self::tasks::{
     AffectedRuns, Cancelled, CurrentRun, Deleted, PatchResponse, Queued, TaskObject, TaskResponse, TasksResponse,
     TrialPlan,
@@ -489,28 +491,16 @@ pub struct ClusterTaskBody {
     /// Warnings about `condition` blocks that had different values for the same key at the latest run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub key_conflicts: Vec<String>,
-    /// A warning that a run left processes listening on a port, which were terminated. Cleared by a successful run that
-    /// leaves none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub killed_listener_warning: Option<String>,
+    /// The warnings that block nothing.
+    #[serde(flatten)]
+    #[cfg_attr(test, schemars(with = "task_warnings::WarningFields"))]
+    pub warnings: TaskWarnings,
     /// With `per_service`: the services that failed, or whose failing instances the task keeps.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
-    /// A warning that the current run takes far longer than the task's successful runs did.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stall_warning: Option<String>,
-    /// A warning that Consul has a Terraform state with the task's name, which the task did not import.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unimported_state_warning: Option<String>,
     /// The Consul permission that was missing when the task's first run searched for an existing Terraform state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_state_permission: Option<String>,
-    /// Warnings about the task's targets whose `check` fails on every agent.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub target_warnings: Vec<String>,
-    /// Mistakes in the definition that let runs succeed with the wrong target or the wrong instances.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub definition_warnings: Vec<String>,
     /// The module or the command.
     pub source: String,
     /// Provider IDs.

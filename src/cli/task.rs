@@ -274,7 +274,7 @@ fn render_fields(task: &ClusterTaskBody, work_label: &str, now: LocalTime, view:
         warnings: it.warnings,
     });
     let display_time = |text: &str| time::parse(text).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
-    for (name, value) in [
+    let before_warnings = [
         (work_label, task.source.clone()),
         (
             "Revision",
@@ -297,15 +297,14 @@ fn render_fields(task: &ClusterTaskBody, work_label: &str, now: LocalTime, view:
         ("Warning", task.key_conflicts.join("; ")),
         ("Services", task.per_service.failure_lines().join("; ")),
         ("Warning", task.per_service.kept_warning().unwrap_or_default()),
-        ("Warning", task.killed_listener_warning.clone().unwrap_or_default()),
-        ("Warning", task.stall_warning.clone().unwrap_or_default()),
-        ("Warning", task.unimported_state_warning.clone().unwrap_or_default()),
-        ("Warning", task.target_warnings.join("; ")),
-        ("Warning", task.definition_warnings.join("; ")),
+    ];
+    let warnings = task.warnings.iter().map(|(_, text)| ("Warning", text.clone()));
+    let after_warnings = [
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift::line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),
-    ] {
+    ];
+    for (name, value) in before_warnings.into_iter().chain(warnings).chain(after_warnings) {
         let is_detail = match name {
             "Timeout" | "Next run" | "Next retry" => true,
             "Plan" => task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()),

@@ -8,7 +8,7 @@ use quorate_core::state::{StateSummary, UnsavedStateSummary};
 use quorate_core::workspace::IMPORT_PERMISSIONS;
 
 use super::{format_names, with_dismissal};
-use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, Subject};
+use crate::bodies::{AttentionKind, ClusterTasksBody, ProblemBody, Subject, WarningKind};
 
 pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn removed_task_problems(tasks: &ClusterTasksBody) -> impl Iterator<I
 pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
     for task in &tasks.tasks {
-        problems.extend(task.unimported_state_warning.iter().map(|warning| {
+        problems.extend(task.warnings.of(WarningKind::UnimportedState).map(|warning| {
             let text = format!("{}: {warning}", task.name);
             with_dismissal(ProblemBody::warning(AttentionKind::UnimportedState, Subject::state(&task.name), text), task)
         }));

@@ -5,7 +5,9 @@ use quorate_core::task::{ObstacleKind, Tag, Trigger};
 use quorate_report::error_summary;
 
 use super::with_dismissal;
-use crate::bodies::{AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
+use crate::bodies::{
+    AttentionKind, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject, WarningKind,
+};
 
 /// The maximum number of resources listed for drift or a hold. `task show` lists more.
 const RESOURCES_MAX: usize = 5;
@@ -38,14 +40,10 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         }
     }
     problems.extend(drift_problem(task));
-    problems.extend(task.stall_warning.iter().map(|text| ProblemBody {
-        since: task.activity.since.clone(),
-        ..ProblemBody::warning(AttentionKind::Stalled, Subject::task(&task.name), text)
-    }));
+    problems.extend(task.warnings.iter().filter_map(|(kind, text)| warning_problem(task, kind, text)));
     if task.enabled {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
         problems.extend(task.stale_sources.iter().map(|source| warning(AttentionKind::StaleSource, &source.text)));
-        problems.extend(task.target_warnings.iter().map(|text| warning(AttentionKind::UnreachableTarget, text)));
         if task
             .sync
             .as_ref()
@@ -54,12 +52,10 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         {
             problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
         }
-        problems.extend(task.killed_listener_warning.iter().map(|text| warning(AttentionKind::KilledListener, text)));
         problems
             .extend(task.per_service.failure_lines().iter().map(|text| warning(AttentionKind::FailedService, text)));
         problems
             .extend(task.per_service.kept_warning().iter().map(|text| warning(AttentionKind::FailingInstances, text)));
-        problems.extend(task.definition_warnings.iter().map(|text| warning(AttentionKind::Definition, text)));
     }
     if task.files_rolled_back {
         let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \
@@ -76,6 +72,20 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         problems.push(ProblemBody::warning(AttentionKind::ModuleNotStored, Subject::task(&task.name), text));
     }
     problems
+}
+
+fn warning_problem(task: &ClusterTaskBody, kind: WarningKind, text: &str) -> Option<ProblemBody> {
+    let problem = |kind| ProblemBody::warning(kind, Subject::task(&task.name), text);
+    match kind {
+        WarningKind::Stall => {
+            Some(ProblemBody { since: task.activity.since.clone(), ..problem(AttentionKind::Stalled) })
+        }
+        WarningKind::Target => task.enabled.then(|| problem(AttentionKind::UnreachableTarget)),
+        WarningKind::KilledListener => task.enabled.then(|| problem(AttentionKind::KilledListener)),
+        WarningKind::Definition => task.enabled.then(|| problem(AttentionKind::Definition)),
+        // Its subject is the state, so `states` reports it.
+        WarningKind::UnimportedState => None,
+    }
 }
 
 /// Reports an out-of-sync task, unless the delay is routine.

@@ -18,7 +18,7 @@ use crate::advice::{next_body, obstacle_bodies, obstacle_body};
 use crate::bodies::{
     ActiveRunBody, Activity as ActivityBody, ActivityState, ClusterTaskBody, DriftBody, DriftCorrection, DriftSeen,
     HoldBody, PerServiceBody, Progress as ProgressBody, ScheduleBody, SyncBody, SyncState, TaskChange,
-    TaskDirectoryBody,
+    TaskDirectoryBody, TaskWarnings, WarningKind,
 };
 use crate::task_status;
 
@@ -98,13 +98,12 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         unmatched_names: Vec::new(),
         stale_sources: task.stale_sites.iter().map(Into::into).collect(),
         key_conflicts: task.conflicts.iter().map(ToString::to_string).collect(),
-        killed_listener_warning: quorate_core::attempt::killed_listener_warning(&task.killed_listeners),
+        warnings: TaskWarnings::default()
+            .with(WarningKind::Stall, task.run.as_ref().and_then(|run| Some(stall_warning(task, run.stalled_after?))))
+            .with(WarningKind::KilledListener, quorate_core::attempt::killed_listener_warning(&task.killed_listeners))
+            .with(WarningKind::UnimportedState, search_warnings.and_then(|it| it.unimported_message(&task.name))),
         per_service: PerServiceBody::new(task),
-        stall_warning: task.run.as_ref().and_then(|run| Some(stall_warning(task, run.stalled_after?))),
-        unimported_state_warning: search_warnings.and_then(|it| it.unimported_message(&task.name)),
         missing_state_permission: search_warnings.and_then(|it| it.missing_permission.clone()),
-        target_warnings: Vec::new(),
-        definition_warnings: Vec::new(),
         source: task.source.clone(),
         providers: task.providers.clone(),
         timeout: task.timeout.map(duration::show),

@@ -15,7 +15,7 @@ use super::query::form_pairs;
 use super::time::{rfc3339, rfc3339_nanos};
 use crate::bodies::{
     ClusterTasksBody, EnabledCounts, Event, EventConfig, Message, Overall, SourceBody, SourceFaultBody, StatusCounts,
-    TaskStatus, TaskStatuses, TaskSummary,
+    TaskStatus, TaskStatuses, TaskSummary, WarningKind,
 };
 
 /// `GET /v1/cluster/tasks`.
@@ -29,10 +29,12 @@ pub(crate) async fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) 
         let mut body = task_body(task, tasks);
         if let Some(spec) = tasks.specs.get(&task.name) {
             let unreachable = spec.run.rollout.targets.intersection(&cluster.health.unreachable_targets);
-            body.target_warnings = unreachable
-                .map(|name| format!("no agent that checks target {name:?} can connect to it: is the device down?"))
-                .collect();
-            body.definition_warnings = context.handle.task_objects.status_warnings(spec);
+            let describe =
+                |name| format!("no agent that checks target {name:?} can connect to it: is the device down?");
+            body.warnings = body
+                .warnings
+                .with(WarningKind::Target, unreachable.map(describe))
+                .with(WarningKind::Definition, context.handle.task_objects.status_warnings(spec));
         }
         if !requested_names.is_empty() {
             body.schedule = super::activity::schedule_body(&task.name, tasks);

@@ -2,7 +2,7 @@
 
 use quorate_api::bodies::{
     AccessBody, ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member,
-    OpenEnum, PerServiceBody, Quorum, StatusSummary,
+    OpenEnum, PerServiceBody, Quorum, StatusSummary, TaskWarnings,
 };
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::task::report::RunResult;
@@ -115,13 +115,9 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         unmatched_names: Vec::new(),
         stale_sources: Vec::new(),
         key_conflicts: Vec::new(),
-        killed_listener_warning: None,
+        warnings: TaskWarnings::default(),
         per_service: PerServiceBody::default(),
-        stall_warning: None,
-        unimported_state_warning: None,
         missing_state_permission: None,
-        target_warnings: Vec::new(),
-        definition_warnings: Vec::new(),
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],
         timeout: Some("10m".to_owned()),
