@@ -1,6 +1,7 @@
 //! The cluster version. An agent that pins it simulates an older release; `scripts/suites/upgrade` uses real
 //! ones. Profile `calm`.
 
+use quorate_cluster::version::NEWEST;
 use serde_json::{Value, json};
 use test_support::{Site, eventually};
 
@@ -44,7 +45,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
     assert!(refused.status == 409 && refused.body.contains("because of a3"), "{}", refused.body);
     for command in ["status", "members"] {
         let text = says(&site, 1, command);
-        assert!(text.contains("cluster version 11; held below 13 by a3"), "{text}");
+        assert!(text.contains(&format!("cluster version 11; held below {NEWEST} by a3")), "{text}");
     }
     assert!(site[0].get("/metrics").unwrap().body.contains("quorate_cluster_version 11\n"));
 
@@ -54,7 +55,7 @@ fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
 
     site.start(2);
     for number in 0..3 {
-        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 13);
+        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == NEWEST);
     }
     eventually("the task is created", || {
         site[1].send("POST", "/v1/tasks", Some(&ordered)).is_some_and(|it| it.status == 201)

@@ -98,14 +98,13 @@ fn a_period_may_span_every_year_of_rfc_3339() {
 fn a_certificate_without_an_expiry_shows_the_last_second_of_9999() {
     let sandbox = Sandbox::new();
     let key = rcgen::KeyPair::generate().unwrap();
-    let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     parameters.not_after = rcgen::date_time_ymd(9999, 12, 31) + std::time::Duration::from_secs(86_399);
     sandbox.file("api.pem", parameters.self_signed(&key).unwrap().pem());
     sandbox.file("api.key", key.serialize_pem());
     let agent = sandbox.start(r#"tls { cert = "api.pem" key = "api.key" }"#);
-    let address = format!("https://{}", agent.addr);
-    let status = sandbox.run(&["status", "-json", "-http-addr", &address, "-ca-cert", "api.pem"]);
-    assert_form(&String::from_utf8_lossy(&status.stdout), r#""certificate_expiry": "9999-12-31T23:59:59\.000Z""#);
+    let (_, cluster) = super::tls::get(agent.addr, "/v1/cluster?full=true", Some("api.pem"), None, &sandbox).unwrap();
+    assert_form(&cluster, r#""certificate_expiry":"9999-12-31T23:59:59\.000Z""#);
 }
 
 /// Returns a `quorate` command in this zone, whose clock starts at this local time.

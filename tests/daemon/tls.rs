@@ -182,7 +182,7 @@ pub(crate) fn sandbox() -> Sandbox {
 }
 
 /// Sends a request as a client that trusts this CA and presents this certificate.
-fn get(
+pub(super) fn get(
     addr: SocketAddr,
     path: &str,
     authority: Option<&str>,

@@ -132,12 +132,7 @@ fn new_agents_join_a_cluster_bootstrapped_by_a_single_agent() {
     let three = grown(&[1]);
     for (number, machine) in &three {
         assert_eq!(machine.durable().cluster, three[0].1.durable().cluster, "a{number}");
-        assert_eq!(
-            machine.leader(),
-            Some(&id("a1")),
-            "a{number}: {}",
-            machine.reason(at(Duration::from_secs(5))).to_string()
-        );
+        assert_eq!(machine.leader(), Some(&id("a1")), "a{number}: {}", machine.reason(at(Duration::from_secs(5))));
         assert!(machine.reason(at(Duration::from_secs(5))).is_empty());
     }
 }

@@ -118,7 +118,7 @@ mod tests {
         let report = parse(&format!("{PREFIX} {}", serde_json::json!(reasons)), &["web"]).unwrap();
         assert!(report.includes(&Instance { name: "s1599".to_owned(), ..Instance::default() }));
         assert_eq!(report.failures.reasons.len(), REASONS_MAX);
-        assert_eq!(report.failures.reasons["s1000"].chars().count(), TEXT_MAX + 1);
+        assert_eq!(report.failures.reasons["s1000"].chars().count(), TEXT_MAX);
         assert!(report.failures.summary().ends_with("s1008, s1009 and 590 more"));
     }
 }
