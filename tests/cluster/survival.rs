@@ -168,3 +168,28 @@ fn in_alive_mode_the_last_agent_leads_until_the_lowest_id_rejoins() {
     println!("mode alive, healed: the lowest leads again after {took:.2?}");
     site.end();
 }
+
+/// A new leader in this mode merges no other agent's data, so a rolling restart relies on readiness alone.
+#[test]
+fn in_alive_mode_a_restarted_follower_is_ready_only_with_the_changes_that_it_missed() {
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+    site.shape.mode = Mode::Alive;
+    site.bootstrap();
+    let create = |site: &Site, name: &str| {
+        let task = json!({"name": name, "command": ["true"], "condition": {"schedule": {"cron": "0 0 1 1 * 2099"}}});
+        assert_eq!(site[0].send("POST", "/v1/tasks", Some(&json!({"task": task}))).unwrap().status, 201);
+    };
+    // With the keys that these tasks leave behind, a follower waits for a lease renewal before it catches up.
+    for number in 0..40 {
+        create(&site, &format!("t{number}"));
+        assert_eq!(site[0].send("DELETE", &format!("/v1/tasks/t{number}"), None).unwrap().status, 202);
+    }
+    site[1].stop();
+    create(&site, "missed");
+    site.start(1);
+    eventually("a2 is ready", || site[1].get("/readyz").is_some_and(|response| response.status == 200));
+    site[0].stop();
+    site.wait_leader(1, &[1, 2]);
+    assert_eq!(site[1].get("/v1/tasks/missed").unwrap().status, 200);
+    site.end();
+}

@@ -2,7 +2,6 @@
 
 use quorate_cluster::View;
 use quorate_cluster::autopilot::faults;
-use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::tolerance::STRANDED_LEARNER_ADVICE;
 use quorate_core::coordinator::LeadershipState;
 use quorate_report::health::{Check, Health};
@@ -73,8 +72,7 @@ fn catch_up_reason(view: &View, leadership: &LeadershipState, tasks_loaded: bool
     if leadership.lease().is_some() {
         return (!tasks_loaded).then_some("this new leader is still reading the stored tasks");
     }
-    let is_follower = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
-    (is_follower && !view.caught_up).then_some("this agent is still fetching data from the leader")
+    (view.leader.is_some() && !view.caught_up).then_some("this agent is still fetching data from the leader")
 }
 
 /// Returns why this follower cannot replicate with the leader. Other faults do not keep it from processing a change.
