@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{EventReplay, TaskEvent};
 use quorate_proto::MemberId;
@@ -78,14 +78,10 @@ pub struct EventStream {
 }
 
 impl EventStream {
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock()
-    }
-
     /// Resets the stream when this agent becomes the leader in a new epoch.
     pub(super) fn start_epoch(&self, recap: EventReplay, cluster: &ClusterSnapshot, now: Timestamp) {
         let EventReplay { epoch, previous_epoch, end_events, is_truncated, absent_members, holds_and_plans } = recap;
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         *ring = Ring {
             epoch: Some(epoch.0),
             is_leader: cluster.is_leader,
@@ -114,12 +110,12 @@ impl EventStream {
 
     /// Adds the next event of the coordinator.
     pub(super) fn add(&self, event: ClusterEvent, now: Timestamp) {
-        self.ring().push(event, now);
+        self.ring.lock().push(event, now);
     }
 
     /// Updates the leadership flag from a published cluster view.
     pub(super) fn observe(&self, cluster: &ClusterSnapshot) {
-        let mut ring = self.ring();
+        let mut ring = self.ring.lock();
         ring.is_leader = cluster.is_leader && ring.epoch == Some(cluster.view.epoch.0);
     }
 
@@ -127,7 +123,7 @@ impl EventStream {
     /// entries. Without an entry the batch is empty, and later calls continue from it. `None` if this agent is not the
     /// leader.
     pub fn entries_after(&self, cursor: Option<(u64, u64)>, max: usize) -> Option<Batch> {
-        let ring = self.ring();
+        let ring = self.ring.lock();
         let epoch = ring.epoch.filter(|_| ring.is_leader)?;
         let (after_number, has_gap) = match cursor {
             None => (ring.last_number, false),

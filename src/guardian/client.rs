@@ -14,7 +14,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::{journal, runtime};
 use quorate_cluster::Lease;
 use quorate_cluster::Now;
@@ -198,20 +198,16 @@ struct CloseOnDrop {
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.shared.state().closed = true;
+        self.shared.state.lock().closed = true;
         self.shared.wake.notify_one();
     }
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Updates the list of runs that the reaper kills if both the agent and the guardian die.
     fn update_reaper_record(&self) {
         let Some(recorder) = &self.recorder else { return };
-        let state = self.state();
+        let state = self.state.lock();
         let starting = state.starting.keys().map(|run| RecordedRun { id: run.id(), main: None, cgroup: None });
         let runs = state.runs.iter().map(|(run, known_run)| known_run.to_record(run)).chain(starting).collect();
         recorder.record.send_modify(|record| record.runs = runs);
@@ -219,7 +215,7 @@ impl Shared {
 
     /// Queues a request. Returns `false` if the guardian has exited or is unresponsive.
     fn push(&self, request: ToGuardian) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_disconnected || state.requests.len() >= REQUESTS_MAX {
             return false;
         }
@@ -393,7 +389,7 @@ impl Guardian {
         }
         let (sender, response) = oneshot::channel();
         {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             if state.starting.contains_key(&run) {
                 return Err(SpawnRejection::Busy(run).into());
             }
@@ -402,7 +398,7 @@ impl Guardian {
         }
         self.shared.update_reaper_record();
         if !self.shared.push(request) {
-            self.shared.state().starting.remove(&run);
+            self.shared.state.lock().starting.remove(&run);
             return Err(GuardianError::Lost);
         }
         response.await.unwrap_or(Err(GuardianError::Lost))
@@ -466,7 +462,7 @@ impl Guardian {
 
     /// Shuts down the guardian, which rejects new runs and stops active ones. Returns when the guardian has exited.
     pub async fn shutdown(&self) {
-        self.shared.state().is_shutting_down = true;
+        self.shared.state.lock().is_shutting_down = true;
         self.shared.push(ToGuardian::Shutdown);
         // The sender lives in `shared`: waiting cannot fail.
         drop(self.shared.exited.subscribe().wait_for(|exited| *exited).await);
@@ -474,7 +470,7 @@ impl Guardian {
 
     /// Returns the requested runs that the guardian has neither rejected nor reported as exited.
     pub fn running(&self) -> Vec<RunKey> {
-        let state = self.shared.state();
+        let state = self.shared.state.lock();
         state.runs.keys().chain(state.starting.keys()).cloned().collect()
     }
 
@@ -484,9 +480,9 @@ impl Guardian {
     /// # Errors
     /// Fails if `/proc` cannot be read, or if a process survives SIGKILL for 10 s.
     pub fn sweep_orphans(&self) -> io::Result<usize> {
-        let runs = self.shared.state().runs.clone();
+        let runs = self.shared.state.lock().runs.clone();
         let killed = orphans::sweep(&runs)?;
-        self.shared.state().runs.clear();
+        self.shared.state.lock().runs.clear();
         Ok(killed)
     }
 }
@@ -503,7 +499,7 @@ fn run_deadline(lease: &Lease) -> Expiry {
 async fn write_requests(mut writer: OwnedWriteHalf, shared: Arc<Shared>) {
     loop {
         let (request, closed) = {
-            let mut state = shared.state();
+            let mut state = shared.state.lock();
             (state.requests.pop_front(), state.closed || state.is_disconnected)
         };
         match request {
@@ -548,7 +544,7 @@ impl Listener {
         };
         drop(reader);
         let (starting, is_expected) = {
-            let mut state = self.shared.state();
+            let mut state = self.shared.state.lock();
             state.is_disconnected = true;
             let starting = std::mem::take(&mut state.starting);
             // The guardian may have started these runs and died before it could report them.
@@ -572,7 +568,7 @@ impl Listener {
             FromGuardian::Ready { cgroups } => GuardianEvent::Ready { cgroups },
             FromGuardian::Started { run, pid, cgroup } => {
                 let starting = {
-                    let mut state = self.shared.state();
+                    let mut state = self.shared.state.lock();
                     let starting = state.starting.remove(&run);
                     let grace = starting.as_ref().map_or(Duration::ZERO, |pending| pending.grace);
                     state.runs.insert(run, KnownRun::new(pid, cgroup, grace));
@@ -585,7 +581,7 @@ impl Listener {
             }
             FromGuardian::Rejected { run, reason } => {
                 let starting = {
-                    let mut state = self.shared.state();
+                    let mut state = self.shared.state.lock();
                     if !state.runs.contains_key(&run) {
                         state.lossless.remove(&run);
                     }
@@ -596,7 +592,7 @@ impl Listener {
                 return;
             }
             FromGuardian::Output { run, stream, bytes, dropped_bytes } => {
-                let is_lossless = stream == Stream::Stdout && self.shared.state().lossless.contains(&run);
+                let is_lossless = stream == Stream::Stdout && self.shared.state.lock().lossless.contains(&run);
                 if is_lossless {
                     drop(self.events.reserve_many(RESERVED_EVENT_CAPACITY + 1).await);
                 }
@@ -611,8 +607,8 @@ impl Listener {
                 out_of_memory,
                 exited_at: Expiry { boot, mono },
             } => {
-                self.shared.state().runs.remove(&run);
-                self.shared.state().lossless.remove(&run);
+                self.shared.state.lock().runs.remove(&run);
+                self.shared.state.lock().lossless.remove(&run);
                 self.shared.update_reaper_record();
                 for stream in [Stream::Stdout, Stream::Stderr] {
                     if let Some(dropped_bytes) = self.dropped.remove(&(run.clone(), stream)) {

@@ -150,7 +150,7 @@ impl AtRest {
             Source::File(keys) => keys.clone().with_decryption_keys(&derived_keys),
             Source::Cluster { encrypts } => Keys::new(&derived_keys, *encrypts),
         };
-        let mut current = self.current();
+        let mut current = self.shared.current.lock();
         if revision < current.revision && !is_authoritative {
             return;
         }
@@ -205,7 +205,7 @@ impl AtRest {
 
     /// Whether this key encrypts new values, or is used by in-flight writes.
     pub fn is_in_flight(&self, id: KeyId) -> bool {
-        let current = self.current();
+        let current = self.shared.current.lock();
         let is_used_by_writes =
             current.previous.iter().filter_map(Weak::upgrade).any(|keys| keys.primary_id() == Some(id));
         is_used_by_writes || current.keys.primary_id() == Some(id)
@@ -217,11 +217,7 @@ impl AtRest {
     }
 
     fn keys(&self) -> Arc<Keys> {
-        self.current().keys.clone()
-    }
-
-    fn current(&self) -> parking_lot::MutexGuard<'_, CurrentKeys> {
-        self.shared.current.lock()
+        self.shared.current.lock().keys.clone()
     }
 }
 

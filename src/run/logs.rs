@@ -203,14 +203,10 @@ impl Logs {
         Self { limits, table: Mutex::default(), jobs, queued_jobs: AtomicUsize::new(0), log_opened: Notify::new() }
     }
 
-    fn live_logs(&self) -> MutexGuard<'_, LogTable> {
-        self.table.lock()
-    }
-
     /// Opens a run's log, or reopens it for another attempt. Removes the task's older logs, except those queued for
     /// writing and that of the previous run, whose result may not be reported yet.
     pub(crate) fn begin(&self, task: &TaskName, run: RunId) -> Arc<LiveLog> {
-        let mut table = self.live_logs();
+        let mut table = self.table.lock();
         table.retain_for_task(task, |live_log| {
             let mut state = live_log.state();
             let is_needed = live_log.run == run || state.pending_jobs > 0;
@@ -233,7 +229,7 @@ impl Logs {
 
     /// Releases an executor's log. The log is retained if this agent has become the run's leader.
     pub(crate) fn release(&self, run: RunId) {
-        let mut table = self.live_logs();
+        let mut table = self.table.lock();
         if table.get(run).is_some_and(|live_log| !live_log.state().is_tracked_as_leader) {
             table.remove(run);
         }
@@ -241,18 +237,18 @@ impl Logs {
 
     /// Whether any log may still grow.
     fn has_open(&self) -> bool {
-        self.live_logs().open_logs().next().is_some()
+        self.table.lock().open_logs().next().is_some()
     }
 
     /// Returns a run's in-memory log.
     pub fn get(&self, run: RunId) -> Option<Arc<LiveLog>> {
-        self.live_logs().get(run).cloned()
+        self.table.lock().get(run).cloned()
     }
 
     /// Queues a log write after a run process exited and was reported. `is_complete` is whether it was the last
     /// process.
     pub fn queue_write(&self, run: RunId, epoch: Epoch, is_complete: bool) {
-        let Some(live_log) = self.live_logs().set_complete(run, is_complete) else { return };
+        let Some(live_log) = self.table.lock().set_complete(run, is_complete) else { return };
         let Some(jobs) = &self.jobs else { return };
         if self.queued_jobs.fetch_add(1, Ordering::AcqRel) >= QUEUED_JOBS_MAX {
             self.queued_jobs.fetch_sub(1, Ordering::AcqRel);
@@ -285,13 +281,13 @@ impl Logs {
 
     /// Whether no in-memory log has a pending write.
     pub fn is_flushed(&self) -> bool {
-        self.live_logs().values().all(|live_log| live_log.state().pending_jobs == 0)
+        self.table.lock().values().all(|live_log| live_log.state().pending_jobs == 0)
     }
 
     /// Records a finished writer job. If a majority stored the log (`is_stored`) and it is complete, removes it from
     /// memory.
     fn record_write(&self, live_log: &LiveLog, is_stored: bool) {
-        let mut table = self.live_logs();
+        let mut table = self.table.lock();
         let mut state = live_log.state();
         state.pending_jobs = state.pending_jobs.saturating_sub(1);
         let is_removable = is_stored && state.is_complete && state.pending_jobs == 0;
@@ -317,7 +313,7 @@ impl Logs {
             }
             is_due
         };
-        self.live_logs().open_logs().filter(|live_log| is_due(live_log)).cloned().collect()
+        self.table.lock().open_logs().filter(|live_log| is_due(live_log)).cloned().collect()
     }
 
     /// Closes the log of a previous leader's run by appending a final message to the stored part.
@@ -335,7 +331,7 @@ impl Logs {
         is_active_locally: impl Fn(RunId) -> bool,
     ) {
         // Nothing would close the log of a run that was between two attempts.
-        self.live_logs().retain_open(is_active_locally);
+        self.table.lock().retain_open(is_active_locally);
         self.enqueue(Job::Complete { epoch, runs: finished_runs });
     }
 
@@ -357,7 +353,7 @@ impl Logs {
     /// Closes a log without storing it. The leader's copy of an executor's log is removed, because the next leader may
     /// receive more of it.
     pub fn close(&self, run: RunId) {
-        let mut table = self.live_logs();
+        let mut table = self.table.lock();
         if table.set_complete(run, true).is_some_and(|live_log| live_log.state().is_tracked_as_leader) {
             table.remove(run);
         }
@@ -365,7 +361,7 @@ impl Logs {
 
     /// Removes a log that is not needed.
     pub fn discard(&self, run: RunId) {
-        let Some(live_log) = self.live_logs().remove(run) else { return };
+        let Some(live_log) = self.table.lock().remove(run) else { return };
         let last_write = live_log.state().last_write;
         if let Some(PartialWrite { epoch, .. }) = last_write {
             self.enqueue(Job::Delete { epoch, task: live_log.task.clone(), run });
@@ -374,7 +370,7 @@ impl Logs {
 
     /// Removes the logs of a deleted task.
     pub fn delete_task_logs(&self, epoch: Epoch, task: &TaskName) {
-        self.live_logs().retain_for_task(task, |live_log| !live_log.state().is_complete);
+        self.table.lock().retain_for_task(task, |live_log| !live_log.state().is_complete);
         self.enqueue(Job::DeleteAll { epoch, task: task.clone() });
     }
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
@@ -135,7 +135,7 @@ impl Inventory {
 
     /// Applies changed settings. Tasks retain their data until the new lister responds.
     pub(super) fn configure(&self, settings: &Settings, lister: Arc<dyn Lister>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.polls.configure(Schedule::from_settings(settings), self.now());
         lister.inherit_health(state.lister.last_known_health());
         state.lister = lister;
@@ -146,7 +146,8 @@ impl Inventory {
     /// Runs the polling loop forever.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            let wait = self.state().polls.poll_timeout().map_or(Duration::MAX, |due| due.saturating_sub(self.now()));
+            let wait =
+                self.state.lock().polls.poll_timeout().map_or(Duration::MAX, |due| due.saturating_sub(self.now()));
             if tokio::time::timeout(wait, self.schedule_changed.notified()).await.is_err() {
                 self.poll_if(|polls, now| polls.poll_timeout().is_some_and(|due| due <= now)).await;
             }
@@ -169,20 +170,20 @@ impl Inventory {
             if let Some(failure) = Arc::clone(self).refresh().await.fault {
                 return Err(failure.fault);
             }
-            let Some(due) = self.state().polls.confirmation_due(requested_at) else { return Ok(()) };
+            let Some(due) = self.state.lock().polls.confirmation_due(requested_at) else { return Ok(()) };
             tokio::time::sleep_until(self.started_at + due).await;
         }
     }
 
     /// Returns the latest list. An inventory that no task uses is polled on demand, at most once per interval.
     pub async fn current_listing(self: Arc<Self>) -> Listing {
-        let is_outdated = self.state().polls.is_outdated(self.now());
+        let is_outdated = self.state.lock().polls.is_outdated(self.now());
         if is_outdated { self.refresh().await } else { self.listing() }
     }
 
     /// Returns the latest list without polling.
     pub fn listing(&self) -> Listing {
-        let State { polls, received_at, .. } = &*self.state();
+        let State { polls, received_at, .. } = &*self.state.lock();
         Listing {
             list: polls.last_list(),
             received_at: *received_at,
@@ -194,7 +195,7 @@ impl Inventory {
     /// Polls if a check of this agent's access to the inventory is due. Only the first poll is awaited to completion,
     /// so that an inventory that hangs does not delay the checks of the others.
     async fn poll_for_probe(&self) {
-        if !self.state().polls.has_polled_since(Duration::ZERO) {
+        if !self.state.lock().polls.has_polled_since(Duration::ZERO) {
             return self.poll_if(PollState::is_probe_due).await;
         }
         let Some(this) = self.weak_self.upgrade().filter(|_| self.poll_lock.try_lock().is_ok()) else { return };
@@ -205,17 +206,17 @@ impl Inventory {
     async fn poll_if(&self, is_needed: impl Fn(&PollState, Duration) -> bool) {
         let _poll_guard = self.poll_lock.lock().await;
         let started_at = self.now();
-        if !is_needed(&self.state().polls, started_at) {
+        if !is_needed(&self.state.lock().polls, started_at) {
             return;
         }
-        let lister = Arc::clone(&self.state().lister);
-        let last_watch = self.state().watch.take();
-        let throttled_failure = self.state().polls.throttled_failure(started_at);
+        let lister = Arc::clone(&self.state.lock().lister);
+        let last_watch = self.state.lock().watch.take();
+        let throttled_failure = self.state.lock().polls.throttled_failure(started_at);
         let result = match throttled_failure {
             Some(failure) => Err(failure),
             None => lister.list(last_watch).await,
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match result {
             Ok(PollResult { list, watch }) => {
                 state.received_at = Some(clock::wall());
@@ -247,7 +248,7 @@ impl Inventory {
         runtime::spawn(async move {
             while let Some(Some(result)) = stop.run_until_cancelled(watch.next()).await {
                 let Some(this) = this.upgrade() else { return };
-                let mut state = this.state();
+                let mut state = this.state.lock();
                 // Checked under the lock, so that no update from this watch follows the next poll's result.
                 if stop.is_cancelled() {
                     return;
@@ -290,10 +291,6 @@ impl Inventory {
         self.schedule_changed.notify_one();
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn now(&self) -> Duration {
         self.started_at.elapsed()
     }
@@ -301,7 +298,7 @@ impl Inventory {
 
 impl Source for Inventory {
     fn watch(&self, queries: &BTreeSet<Query>, _: &Arc<dyn Resources>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.polls.set_queries(&queries.iter().filter_map(as_inventory_query).collect_set(), self.now());
         if !state.polls.is_watched() {
             state.watch = None;
@@ -313,7 +310,7 @@ impl Source for Inventory {
 
     fn set_baseline(&self, query: &Query, baseline: SeenNames) {
         if let Some(query) = as_inventory_query(query) {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.polls.set_baseline(query, baseline.services);
             if !state.polls.is_watched() {
                 state
@@ -328,7 +325,7 @@ impl Source for Inventory {
         runtime::spawn(async move {
             if self.confirm().await.is_ok() {
                 let is_invalid = |query: &Query| {
-                    as_inventory_query(query).is_some_and(|query| self.state().polls.is_invalid(&query))
+                    as_inventory_query(query).is_some_and(|query| self.state.lock().polls.is_invalid(&query))
                 };
                 for query in queries.into_iter().filter(|query| !is_invalid(query)) {
                     drop(self.updates.send(Update::Refreshed { query, requested_at }));
@@ -344,7 +341,7 @@ impl Source for Inventory {
     }
 
     fn health(&self) -> Health {
-        let state = self.state();
+        let state = self.state.lock();
         let faults = state.polls.faults().map(|(query, fault)| (Query::Inventory(query.clone()), fault.clone()));
         Health {
             address: state.lister.address(),
@@ -362,7 +359,7 @@ impl Source for Inventory {
     ) -> BoxFuture<'a, Result<(), QueryFault>> {
         Box::pin(async {
             self.poll_for_probe().await;
-            let state = self.state();
+            let state = self.state.lock();
             let fault = state.polls.ineligibility(self.now());
             fault.map_or(Ok(()), |fault| Err(fault.prefixed(format_args!("inventory {:?}", self.name))))
         })

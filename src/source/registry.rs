@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Query, QueryFault, Site, SourceId};
@@ -55,7 +55,7 @@ impl Registry {
         new_lister: impl Fn(&inventory::Settings) -> Arc<dyn Lister>,
         updates: &mpsc::UnboundedSender<Update>,
     ) {
-        let mut inventories = self.inventories();
+        let mut inventories = self.inventories.lock();
         inventories.retain(|name, _| all_settings.iter().any(|settings| settings.name == *name));
         for settings in all_settings {
             let entry = inventories.entry(settings.name.clone()).or_insert_with(|| {
@@ -72,12 +72,12 @@ impl Registry {
 
     /// The inventory with this name.
     pub fn inventory(&self, name: &str) -> Option<Arc<Inventory>> {
-        self.inventories().get(name).map(|entry| Arc::clone(&entry.inventory))
+        self.inventories.lock().get(name).map(|entry| Arc::clone(&entry.inventory))
     }
 
     /// The names of all inventories.
     pub fn inventory_names(&self) -> Vec<String> {
-        self.inventories().keys().cloned().collect()
+        self.inventories.lock().keys().cloned().collect()
     }
 
     /// Returns a source. Fails if a task refers to a source that this agent is not configured for.
@@ -114,9 +114,5 @@ impl Registry {
     /// Returns the Consul client, for one-off requests.
     pub fn consul_client(&self) -> Option<consul::Client> {
         Some(self.consul.as_ref()?.as_ref().ok()?.client().clone())
-    }
-
-    fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, PolledInventory>> {
-        self.inventories.lock()
     }
 }

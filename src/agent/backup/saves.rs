@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
@@ -38,7 +38,7 @@ impl Saves {
 
     /// Starts a snapshot and returns its ID and size. With `stale`, uses the local replica even on a follower.
     pub async fn begin(self: &Arc<Self>, stale: bool) -> Result<(u64, u64), BackupError> {
-        if self.lock_active().len() >= SAVES_MAX {
+        if self.active.lock().len() >= SAVES_MAX {
             return Err(BackupError::Conflict(format!("{SAVES_MAX} snapshots are being saved: try again later")));
         }
         let epoch = self.cluster.leader_epoch();
@@ -70,18 +70,18 @@ impl Saves {
         })?;
         let writer = writer.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         let (id, size) = (new_id(), writer.size());
-        self.lock_active().insert(id, Save { writer: Some(writer), last_used_at: clock::now().mono });
+        self.active.lock().insert(id, Save { writer: Some(writer), last_used_at: clock::now().mono });
         runtime::spawn(self.clone().end_when_idle(id));
         Ok((id, size))
     }
 
     /// Returns the next bytes of a snapshot.
     pub async fn read(&self, id: u64) -> Result<Vec<u8>, BackupError> {
-        let writer = self.lock_active().get_mut(&id).and_then(|save| save.writer.take());
+        let writer = self.active.lock().get_mut(&id).and_then(|save| save.writer.take());
         let mut writer = writer.ok_or(BackupError::Interrupted)?;
         let (chunk, writer) = runtime::spawn_blocking(move || (writer.next_chunk(CHUNK_SIZE), writer)).await;
         let chunk = chunk.map_err(|error| BackupError::Unreadable(error.to_string()))?;
-        if let Some(save) = self.lock_active().get_mut(&id) {
+        if let Some(save) = self.active.lock().get_mut(&id) {
             *save = Save { writer: Some(writer), last_used_at: clock::now().mono };
         }
         Ok(chunk)
@@ -89,18 +89,14 @@ impl Saves {
 
     /// Closes a snapshot download session and frees its resources.
     pub async fn end(&self, id: u64) {
-        let save = self.lock_active().remove(&id);
+        let save = self.active.lock().remove(&id);
         runtime::spawn_blocking(move || drop(save)).await;
     }
 
     async fn end_when_idle(self: Arc<Self>, id: u64) {
-        while self.lock_active().get(&id).is_some_and(|save| clock::now().mono < save.last_used_at + IDLE_TIMEOUT) {
+        while self.active.lock().get(&id).is_some_and(|save| clock::now().mono < save.last_used_at + IDLE_TIMEOUT) {
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         }
         self.end(id).await;
-    }
-
-    fn lock_active(&self) -> MutexGuard<'_, BTreeMap<u64, Save>> {
-        self.active.lock()
     }
 }

@@ -14,7 +14,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqwest::Url;
 use rustls::ClientConfig;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -43,7 +43,7 @@ impl Tunnels {
     /// Returns the URL of a proxy that carries one connection through `proxy` to `server`.
     pub(super) fn open(self: &Arc<Self>, proxy: Url, server: Url) -> String {
         self.listen(proxy, server).unwrap_or_else(|error| {
-            *self.last_error() = Some(error);
+            *self.last_error.lock() = Some(error);
             // Port 0 fails the connection. Without a URL, reqwest would bypass the proxy.
             "http://127.0.0.1:0".to_owned()
         })
@@ -51,7 +51,7 @@ impl Tunnels {
 
     /// Replaces the client's connection error with the reason why its tunnel closed, if there is one.
     pub(super) fn explain(&self, error: BoxError) -> BoxError {
-        self.last_error().take().unwrap_or(error)
+        self.last_error.lock().take().unwrap_or(error)
     }
 
     fn listen(self: &Arc<Self>, proxy: Url, server: Url) -> Result<String, BoxError> {
@@ -89,7 +89,7 @@ impl Tunnels {
                     }
                 }
             }
-            Err(error) => *self.last_error() = Some(error),
+            Err(error) => *self.last_error.lock() = Some(error),
         }
     }
 
@@ -113,10 +113,6 @@ impl Tunnels {
             tunnel = tunnel.with_auth(authorization.clone());
         }
         Ok(tunnel.call(server).await?)
-    }
-
-    fn last_error(&self) -> MutexGuard<'_, Option<BoxError>> {
-        self.last_error.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_terraform::template::{RenderError, Templated, vault_templates};
 
 /// The maximum number of templates. Those of deleted tasks are never rendered again.
@@ -22,16 +22,16 @@ impl std::fmt::Debug for FailedTemplates {
 
 impl FailedTemplates {
     pub(super) fn contains(&self, template: &str) -> bool {
-        self.texts().contains_key(template)
+        self.0.lock().contains_key(template)
     }
 
     pub(super) fn has_vault_error(&self, template: &str) -> bool {
-        self.texts().get(template) == Some(&true)
+        self.0.lock().get(template) == Some(&true)
     }
 
     /// Records the result of rendering these templates together. An error hides later ones, so it makes them all suspect.
     pub(super) fn record(&self, templates: &impl Templated, error: Option<&RenderError>) {
-        let mut texts = self.texts();
+        let mut texts = self.0.lock();
         if error.is_none() && texts.is_empty() {
             return;
         }
@@ -47,9 +47,5 @@ impl FailedTemplates {
                 None => texts.remove(&text),
             };
         }
-    }
-
-    fn texts(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.0.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::runtime::spawn_blocking;
 use quorate_core::revision::RevisionId;
 use quorate_core::task::TaskName;
@@ -31,16 +31,13 @@ impl DataSources {
     async fn check_stored_files(&self, run: &RunContext<'_>) -> Option<bool> {
         let revision = run.revision.as_ref()?;
         let id = revision.id()?;
-        if let Some((_, queries_server)) = self.cache().get(&run.start.task).filter(|(cached_id, _)| *cached_id == id) {
+        if let Some((_, queries_server)) = self.0.lock().get(&run.start.task).filter(|(cached_id, _)| *cached_id == id)
+        {
             return *queries_server;
         }
         let Ok(content) = revision.stored_content(id).await else { return Some(true) };
         let queries_server = spawn_blocking(move || stored_modules_query_server(&content)).await;
-        self.cache().insert(run.start.task.clone(), (id, queries_server));
+        self.0.lock().insert(run.start.task.clone(), (id, queries_server));
         queries_server
-    }
-
-    fn cache(&self) -> MutexGuard<'_, ScanResults> {
-        self.0.lock()
     }
 }

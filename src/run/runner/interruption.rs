@@ -50,18 +50,14 @@ impl Interruptions {
 }
 
 impl Interruption {
-    fn stop_request(&self) -> parking_lot::MutexGuard<'_, StopRequest> {
-        self.request.lock()
-    }
-
     /// Starts the timeout of an attempt.
     pub(super) fn start_timeout(&self, timeout: Option<Duration>) {
-        self.stop_request().deadline = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
+        self.request.lock().deadline = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
     }
 
     pub(super) fn cancel(&self, reason: CancelReason, grace: Option<Duration>) {
         {
-            let mut request = self.stop_request();
+            let mut request = self.request.lock();
             request.reason.get_or_insert(reason);
             request.grace = grace.or(request.grace);
         }
@@ -70,12 +66,12 @@ impl Interruption {
 
     /// Returns the requested grace period.
     pub(super) fn grace(&self) -> Option<Duration> {
-        self.stop_request().grace
+        self.request.lock().grace
     }
 
     /// Fails if the run was canceled or timed out, so no further step may start.
     pub(super) fn check(&self) -> Result<(), AttemptError> {
-        let request = self.stop_request();
+        let request = self.request.lock();
         if let Some(reason) = &request.reason {
             return Err(AttemptError::Cancelled(reason.clone()));
         }
@@ -104,7 +100,7 @@ impl Interruption {
 
     /// Waits until the run is canceled or times out.
     pub(super) async fn triggered(&self) -> AttemptError {
-        let deadline = self.stop_request().deadline;
+        let deadline = self.request.lock().deadline;
         let timer = async {
             match deadline {
                 Some((expires_at, _)) => tokio::time::sleep(expires_at.saturating_sub(clock::now().mono)).await,

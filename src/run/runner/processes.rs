@@ -172,20 +172,20 @@ impl Processes {
 
     /// Forwards a guardian event to the run that is waiting for it.
     pub fn handle(&self, run: &RunKey, event: GuardianEvent) {
-        if let Some(subscriber) = self.subscribers().get(run) {
+        if let Some(subscriber) = self.subscribers.lock().get(run) {
             drop(subscriber.send(event));
         }
     }
 
     /// Closes every run's event channel after the guardian is lost.
     pub fn handle_guardian_lost(&self) {
-        self.subscribers().clear();
+        self.subscribers.lock().clear();
     }
 
     /// Subscribes to the events for a run's next process.
     pub(super) fn subscribe<'a>(&'a self, run: RunKey, interruption: &'a Interruption) -> Process<'a> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.subscribers().insert(run.clone(), sender);
+        self.subscribers.lock().insert(run.clone(), sender);
         Process {
             processes: self,
             run,
@@ -195,10 +195,6 @@ impl Processes {
             terminated_count: 0,
             terminated: Vec::new(),
         }
-    }
-
-    fn subscribers(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
-        self.subscribers.lock()
     }
 }
 
@@ -218,7 +214,7 @@ pub(super) struct Process<'a> {
 
 impl Drop for Process<'_> {
     fn drop(&mut self) {
-        self.processes.subscribers().remove(&self.run);
+        self.processes.subscribers.lock().remove(&self.run);
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use tokio::task::JoinHandle;
@@ -63,7 +63,7 @@ impl Nomad {
         with_timeout(reader.timeout, api.name(), api.require_namespace()).await?;
         // This can be slow, so the watch continues meanwhile. Allocations that are not reached come first in the next
         // poll.
-        let allocations = reader.health().pollable_allocations(reader.now());
+        let allocations = reader.health.lock().pollable_allocations(reader.now());
         timeout(reader.timeout, reader.query_clients(&api, allocations)).await.unwrap_or(Ok(()))?;
         drop(last_watch);
         let catalog = with_timeout(reader.timeout, api.name(), reader.read(&api)).await?;
@@ -93,11 +93,11 @@ impl Lister for Nomad {
     }
 
     fn last_known_health(&self) -> LastKnownHealth {
-        self.reader.health().last_known.clone()
+        self.reader.health.lock().last_known.clone()
     }
 
     fn inherit_health(&self, health: LastKnownHealth) {
-        self.reader.health().last_known = health;
+        self.reader.health.lock().last_known = health;
     }
 }
 
@@ -106,10 +106,10 @@ impl Reader {
     async fn read(&self, api: &Api) -> Result<Catalog, Failure> {
         let catalog = api.catalog().await?;
         let started_at = self.now();
-        self.health().handle_catalog(&catalog, started_at);
-        let unqueried = self.health().unqueried_allocations(started_at);
+        self.health.lock().handle_catalog(&catalog, started_at);
+        let unqueried = self.health.lock().unqueried_allocations(started_at);
         self.query_clients(api, unqueried).await?;
-        let unsettled_allocations = self.health().unsettled_allocations(started_at);
+        let unsettled_allocations = self.health.lock().unsettled_allocations(started_at);
         if !unsettled_allocations.is_empty() {
             sleep(CHECKS_DELAY).await;
             self.query_clients(api, unsettled_allocations).await?;
@@ -146,10 +146,10 @@ impl Reader {
 
     /// Queries the checks of new allocations, until these requests or a poll detect a change.
     async fn wait_for_checks(&self, api: &Api) -> Result<(), Failure> {
-        let initial_count = self.health().change_count();
-        while self.health().change_count() == initial_count {
+        let initial_count = self.health.lock().change_count();
+        while self.health.lock().change_count() == initial_count {
             sleep(STARTUP_POLL_INTERVAL).await;
-            let starting_allocations = self.health().starting_allocations(self.now());
+            let starting_allocations = self.health.lock().starting_allocations(self.now());
             self.query_clients(api, starting_allocations).await?;
         }
         Ok(())
@@ -164,16 +164,16 @@ impl Reader {
 
     async fn query_client(&self, api: &Api, allocations: Vec<String>) -> Result<(), Failure> {
         for allocation in allocations {
-            let Some(node) = self.health().node_of(&allocation) else { continue };
+            let Some(node) = self.health.lock().node_of(&allocation) else { continue };
             let checks = match api.checks(&node, &allocation, self.timeout / 2).await? {
                 ChecksResponse::Checks(checks) => Some(self.with_other_owners(api, &allocation, checks).await?),
                 ChecksResponse::Unavailable => None,
                 ChecksResponse::TimedOut => {
-                    self.health().handle_timeout(&allocation, self.now());
+                    self.health.lock().handle_timeout(&allocation, self.now());
                     break;
                 }
             };
-            self.health().handle_checks(&allocation, checks, self.now());
+            self.health.lock().handle_checks(&allocation, checks, self.now());
         }
         Ok(())
     }
@@ -185,13 +185,13 @@ impl Reader {
         allocation: &str,
         mut checks: Vec<Check>,
     ) -> Result<Vec<Check>, Failure> {
-        let needs_job = self.health().needs_job(allocation, &checks);
+        let needs_job = self.health.lock().needs_job(allocation, &checks);
         let spec = if needs_job {
             with_timeout(self.timeout, api.name(), api.allocation_spec(allocation)).await?
         } else {
             None
         };
-        self.health().set_job_unreadable(allocation, needs_job && spec.is_none());
+        self.health.lock().set_job_unreadable(allocation, needs_job && spec.is_none());
         if let Some(spec) = spec {
             for check in &mut checks {
                 check.other_owners = spec.other_owners(check);
@@ -201,11 +201,7 @@ impl Reader {
     }
 
     fn instance_list(&self, api: &Api, catalog: &Catalog) -> Result<InstanceList, Failure> {
-        self.health().instance_list(catalog, &api.namespace)
-    }
-
-    fn health(&self) -> MutexGuard<'_, Health> {
-        self.health.lock()
+        self.health.lock().instance_list(catalog, &api.namespace)
     }
 
     fn now(&self) -> Duration {

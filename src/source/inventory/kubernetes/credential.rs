@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_base::clock;
 use quorate_base::tls::Pem;
 use quorate_core::time;
@@ -49,7 +49,7 @@ impl CredentialCache {
         plugin: ExecPlugin,
         environment: &dyn PollEnvironment,
     ) -> Result<Credential, Failure> {
-        if let Some((cached_plugin, credential)) = &*self.cached()
+        if let Some((cached_plugin, credential)) = &*self.0.lock()
             && *cached_plugin == plugin
             && credential.is_valid(clock::wall())
         {
@@ -66,17 +66,13 @@ impl CredentialCache {
             let message = format!("{} printed no ExecCredential with a token or a certificate", plugin.argv[0]);
             return Err(with_context(Failure::new(message).with_output_tail(&output.stderr)));
         };
-        *self.cached() = Some((plugin, credential.clone()));
+        *self.0.lock() = Some((plugin, credential.clone()));
         Ok(credential)
     }
 
     /// Clears the cached credential. Returns whether there was one.
     pub(super) fn clear(&self) -> bool {
-        self.cached().take().is_some()
-    }
-
-    fn cached(&self) -> MutexGuard<'_, Option<(ExecPlugin, Credential)>> {
-        self.0.lock()
+        self.0.lock().take().is_some()
     }
 }
 
