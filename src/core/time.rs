@@ -12,7 +12,11 @@ pub static UTC: TimeZone = TimeZone::UTC;
 /// Parses an RFC 3339 time. A [`Timestamp`] ends 26 hours before the year 9999 does, so the last day, which often stands
 /// for "never", becomes [`Timestamp::MAX`].
 pub fn parse(text: &str) -> Option<Timestamp> {
-    let pieces = Pieces::parse(text).ok().filter(|pieces| pieces.date().year() >= 0)?;
+    // RFC 3339 allows any number of fractional digits, and `jiff` nine.
+    let (seconds, fraction) = text.split_at(text.find('.').map_or(text.len(), |dot| dot + 1));
+    let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
+    let text = [seconds, &fraction[..digits.min(9)], &fraction[digits..]].concat();
+    let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.date().year() >= 0)?;
     let time = pieces.date().to_datetime(pieces.time()?);
     Some(pieces.to_numeric_offset()?.to_timestamp(time).unwrap_or(Timestamp::MAX))
 }
@@ -42,5 +46,10 @@ mod tests {
             assert_eq!(second(text), None, "{text}");
         }
         assert_eq!(parse("9999-12-31T23:59:59Z"), Some(Timestamp::MAX));
+    }
+
+    #[test]
+    fn digits_below_a_nanosecond_are_ignored() {
+        assert_eq!(parse("1970-01-01T01:00:00.123456789987+01:00").map(Timestamp::as_nanosecond), Some(123_456_789));
     }
 }

@@ -11,7 +11,8 @@ const SECONDS: &str = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d";
 
 #[test]
 fn a_schedule_without_a_time_zone_follows_the_local_daylight_saving_rules() {
-    let berlin = ["Europe/Berlin", ":Europe/Berlin", "/usr/share/zoneinfo/Europe/Berlin", BERLIN_RULES];
+    let with_line_end = format!("{BERLIN_RULES}\r");
+    let berlin = ["Europe/Berlin", ":Europe/Berlin", "/usr/share/zoneinfo/Europe/Berlin", BERLIN_RULES, &with_line_end];
     for zone in berlin {
         assert_eq!(
             next_times(zone, "2026-03-28 12:00:00", "30 2 * * *"),

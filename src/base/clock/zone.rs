@@ -47,7 +47,7 @@ pub fn zone() -> &'static TimeZone {
 fn load(value: &str) -> Option<TimeZone> {
     let read = |value: &[u8]| TimeZoneDatabase::none().try_system_with_tz_env(Some(value)).ok();
     let file = Path::new(ZONE_DATA).join(value.trim_start_matches(':'));
-    read(file.as_os_str().as_encoded_bytes()).or_else(|| read(value.as_bytes()))
+    read(file.as_os_str().as_encoded_bytes()).or_else(|| read(value.trim().as_bytes()))
 }
 
 /// Describes the local time zone, and detects one that is configured but cannot be loaded. Reads a few small files.
