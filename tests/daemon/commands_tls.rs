@@ -133,6 +133,7 @@ fn a_trusted_self_signed_ca_certificate_is_accepted_as_a_leaf() {
         assert!(code == Some(11) && text.contains("certificate signed by unknown authority"), "{text}");
         let (code, text) = said("-ca-cert=ca.pem", &["-client-cert=stranger.pem", "-client-key=stranger.key"]);
         assert!(code == Some(11) && text.contains("does not trust the client's certificate"), "{text}");
+        // With TLS 1.3, the rejection races with the request. hyper 1.12 then sometimes leaves the request waiting.
         for _ in 0..10 {
             let (code, text) = said("-ca-cert=ca.pem", &[]);
             assert!(code == Some(11) && text.contains("certificate required"), "{text}");
