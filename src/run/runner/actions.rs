@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::text;
 use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::plan::actions::Invocation;
 use quorate_core::state::StateFile;
@@ -114,7 +115,7 @@ impl ActionTracker<'_> {
     /// fails that way until an operator gives up on the action.
     pub(super) async fn hold(&self, action: &PendingAction, guard: StateGuard<'_>) -> AttemptError {
         let run = self.0.run;
-        let resources = abbreviate(action.destroyed.keys().chain(&action.changed).map(String::as_str));
+        let resources = list_addresses(action.destroyed.keys().chain(&action.changed).map(String::as_str));
         let text = run.mask().redact_text(&format!(
             "{} did not complete for {}, and Terraform cannot repeat it as it was planned without affecting other \
              resources. Make that change on the device yourself",
@@ -195,7 +196,7 @@ impl ActionTracker<'_> {
         Some(format!(
             "Warning: these Terraform actions have not completed: {}. The next run invokes those that the module still \
              defines. To skip them, which can leave the device out of date, {remedy}",
-            run.mask().redact_text(&abbreviate(pending.addresses()))
+            run.mask().redact_text(&list_addresses(pending.addresses()))
         ))
     }
 
@@ -211,10 +212,6 @@ impl ActionTracker<'_> {
 }
 
 /// Lists the first few addresses.
-fn abbreviate<'a>(addresses: impl Iterator<Item = &'a str>) -> String {
-    let mut addresses: Vec<&str> = addresses.take(LISTED_MAX + 1).collect();
-    if let Some(last) = addresses.get_mut(LISTED_MAX) {
-        *last = "and more";
-    }
-    addresses.join(", ")
+fn list_addresses<'a>(addresses: impl Iterator<Item = &'a str>) -> String {
+    text::list(addresses.collect::<Vec<_>>(), LISTED_MAX)
 }

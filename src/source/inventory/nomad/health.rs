@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_cluster::text;
 use quorate_core::definition::Instance;
 use quorate_core::task::SeenNames;
 
@@ -268,11 +269,8 @@ impl Health {
         let unresponsive =
             self.allocations.values().filter(|it| it.is_unresponsive && it.status == Some(ClientStatus::Running));
         let nodes: BTreeSet<&String> = unresponsive.map(|state| &state.node).collect_set();
-        let first_node = nodes.first()?;
-        let more_suffix = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
-        Some(format!(
-            "no response from the Nomad client {first_node}{more_suffix}; the affected instances keep their last known health"
-        ))
+        let nodes = (!nodes.is_empty()).then(|| text::list(nodes, 1))?;
+        Some(format!("no response from the Nomad client {nodes}; the affected instances keep their last known health"))
     }
 }
 
