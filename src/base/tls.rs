@@ -9,6 +9,8 @@
 
 mod error_text;
 mod files;
+mod go_roots;
+mod hello;
 mod issued;
 mod names;
 mod p521;
@@ -30,6 +32,7 @@ use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
 pub use self::error_text::{TlsProblem, client_rejection_reason, explain, format_causes, tls_problem};
 pub use self::files::{FILE_MAX, FileError, Pem, certificates, private_key};
+pub use self::go_roots::config_for_environment;
 pub use self::names::{names, validity};
 pub use self::probe::Probe;
 pub(crate) use self::renewal::ClientFiles;
@@ -133,6 +136,7 @@ impl Client {
             Some(key_pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key_pair))),
         };
         config.enable_sni = enable_sni;
+        hello::keep_small(&mut config);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
     }

@@ -386,3 +386,16 @@ fn errors_for_a_malformed_key_do_not_leak_key_material() {
     let inline = super::private_key(Path::new(&text)).unwrap_err().to_string();
     assert!(!inline.contains(text.lines().nth(1).unwrap()), "{inline}");
 }
+
+#[test]
+fn the_first_client_hello_fits_one_packet_and_offers_the_post_quantum_group() {
+    let config = std::sync::Arc::new(super::Client::default().config().unwrap());
+    let mut connection = rustls::ClientConnection::new(config, "consul.example.com".try_into().unwrap()).unwrap();
+    let mut hello = Vec::new();
+    connection.write_tls(&mut hello).unwrap();
+    assert!(hello.len() < 536, "{} bytes", hello.len());
+    let mut acceptor = rustls::server::Acceptor::default();
+    acceptor.read_tls(&mut &hello[..]).unwrap();
+    let Ok(Some(accepted)) = acceptor.accept() else { panic!("the hello is incomplete") };
+    assert!(accepted.client_hello().named_groups().unwrap().contains(&rustls::NamedGroup::X25519MLKEM768));
+}

@@ -15,6 +15,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls_native_certs::CertificateResult;
 
 use super::issued::{self, Issuers};
 use super::pinned::{self, Purpose};
@@ -29,6 +30,20 @@ pub(super) struct TrustedCertificates {
 }
 
 impl TrustedCertificates {
+    /// Collects system CAs. Unreadable ones are ignored, as in other programs.
+    pub(super) fn from_readable(results: Vec<CertificateResult>) -> Self {
+        let mut trusted = Self { roots: RootCertStore::empty(), pinned_hashes: BTreeSet::new() };
+        for CertificateResult { certs, errors, .. } in results {
+            for error in errors {
+                tracing::debug!(%error, "failed to read a system CA certificate");
+            }
+            for error in certs.into_iter().filter_map(|certificate| trusted.add(certificate).err()) {
+                tracing::debug!(%error, "ignoring an invalid system CA certificate");
+            }
+        }
+        trusted
+    }
+
     pub(super) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         let hash = *blake3::hash(&certificate).as_bytes();
         self.roots.add(certificate)?;
@@ -75,19 +90,8 @@ impl TrustStore {
         Ok(Self { pinned_hashes: trusted.pinned_hashes, roots, webpki })
     }
 
-    /// Loads the system CAs. Unreadable ones are ignored, as in other programs.
     fn load_system(provider: &Arc<CryptoProvider>) -> Option<Self> {
-        let mut trusted = TrustedCertificates { roots: RootCertStore::empty(), pinned_hashes: BTreeSet::new() };
-        let native_certs = rustls_native_certs::load_native_certs();
-        for error in &native_certs.errors {
-            tracing::debug!(%error, "failed to read a system CA certificate");
-        }
-        for certificate in native_certs.certs {
-            if let Err(error) = trusted.add(certificate) {
-                tracing::debug!(%error, "ignoring an invalid system CA certificate");
-            }
-        }
-        Self::new(trusted, provider).ok()
+        Self::new(TrustedCertificates::from_readable(vec![rustls_native_certs::load_native_certs()]), provider).ok()
     }
 }
 

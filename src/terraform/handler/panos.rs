@@ -84,10 +84,17 @@ impl Panos {
     async fn prepare(&self, env: &[(String, String)], dir: &Path) -> Result<Commit, String> {
         let (args, username) = (self.args.clone(), self.default_username.clone());
         let (env, dir) = (env.to_vec(), dir.to_owned());
-        let read = runtime::spawn_blocking(move || Device::read(&args, &env, &dir, username));
-        let device = read.await?;
-        let tls = tls::Client { verify: device.verify, ..tls::Client::default() };
-        let builder = http_client::builder(tls.config().map_err(|error| error.to_string())?);
+        let read = runtime::spawn_blocking(move || {
+            let device = Device::read(&args, &env, &dir, username)?;
+            let tls = if device.verify {
+                tls::config_for_environment(&env, &dir)
+            } else {
+                tls::Client { verify: false, ..tls::Client::default() }.config()
+            };
+            Ok::<_, String>((device, tls.map_err(|error| error.to_string())?))
+        });
+        let (device, tls) = read.await?;
+        let builder = http_client::builder(tls);
         let builder = builder.timeout(device.timeout).redirect(Policy::custom(redirect_within_host));
         Ok(Commit { http: builder.build().map_err(|error| error.to_string())?, device, job: None })
     }

@@ -230,3 +230,23 @@ async fn the_fake_fails_as_configured() {
     assert_eq!(fails.run(&[], dir, &called).await, Err(HandlerFailure("error f".to_owned())));
     assert!(handlers("fake-sync", &json!({"err": true}), &[]).is_err());
 }
+
+#[test]
+fn the_commit_verifies_by_default_from_version_2_of_the_provider() {
+    let dir = tempfile::tempdir().unwrap();
+    for (version, variable, expected) in [
+        ("1.11.1", "", false),
+        ("1.11.1", "PANOS_VERIFY_CERTIFICATE", true),
+        ("2.0.0-rc.1", "", true),
+        ("10.1.0", "", true),
+        ("2.0.5", "PANOS_SKIP_VERIFY_CERTIFICATE", false),
+    ] {
+        let lock =
+            format!("provider \"registry.opentofu.org/paloaltonetworks/panos\" {{\n  version = \"{version}\"\n}}\n");
+        std::fs::write(dir.path().join(".terraform.lock.hcl"), lock).unwrap();
+        let args = serde_json::json!({"hostname": "fw", "username": "robot"});
+        let env = [(variable.to_owned(), "true".to_owned())];
+        let device = panos::device::Device::read(args.as_object().unwrap(), &env, dir.path(), None).unwrap();
+        assert_eq!(device.verify, expected, "{version} {variable}");
+    }
+}

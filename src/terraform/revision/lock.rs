@@ -101,6 +101,12 @@ impl LockFile {
         read(&Directory::open_existing(dir)?).map(Self)
     }
 
+    /// Returns the major version of the provider with this type name, such as `panos`, in any registry and namespace.
+    pub fn major_version(&self, name: &str) -> Option<u64> {
+        let matching = versions(&self.0).into_iter().filter(|(address, _)| address.rsplit('/').next() == Some(name));
+        matching.filter_map(|(_, version)| version.split('.').next()?.parse().ok()).max()
+    }
+
     /// Adds the providers that `init` has since removed from the lock file in `dir`. Returns whether there were any.
     pub fn restore_removed(&self, dir: &Path) -> io::Result<bool> {
         let directory = Directory::open_existing(dir)?;

@@ -10,6 +10,8 @@ use quorate_base::text_file;
 use reqwest::Url;
 use serde_json::{Map, Value};
 
+use crate::revision::LockFile;
+
 pub(super) const NO_USERNAME: &str = "provider \"panos\" has no username: a commit is limited to the changes of one \
     administrator; set `username`, or PANOS_USERNAME in the agent's environment";
 /// The argument with the path of the JSON file, in versions 1 and 2 of the provider.
@@ -48,6 +50,10 @@ impl Device {
         };
         let setting = |name: &str| values(name).next();
         let number = |name: &str| values(name).find(|value| value != "0");
+        // Any source can set a flag.
+        let is_set = |name: &str| values(name).any(|value| TRUE.contains(&value.as_str()));
+        let lock_file = LockFile::read(dir).map_err(|error| format!("cannot read the provider's version: {error}"))?;
+        let verifies_by_default = lock_file.major_version("panos") >= Some(2);
         let timeout = number("timeout").and_then(|seconds| seconds.parse().ok());
         Ok(Self {
             url: api_url(setting("protocol"), setting("hostname"), number("port"))?,
@@ -55,8 +61,7 @@ impl Device {
             username: setting("username").or(default_username).ok_or(NO_USERNAME)?,
             password: setting("password").unwrap_or_default(),
             api_key: setting("api_key").unwrap_or_default(),
-            // Off by default, because devices ship with self-signed certificates. Any source can enable it.
-            verify: values("verify_certificate").any(|value| TRUE.contains(&value.as_str())),
+            verify: if verifies_by_default { !is_set("skip_verify_certificate") } else { is_set("verify_certificate") },
             timeout: Duration::from_secs(timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS)),
         })
     }
