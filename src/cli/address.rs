@@ -152,12 +152,14 @@ fn parse_bool(text: &str) -> Result<bool, ClientError> {
     }
 }
 
-/// Replaces the port in `url`. Returns `None` if the URL has no host.
-fn with_port(url: &str, port: u16) -> Option<String> {
-    let mut url = reqwest::Url::parse(&with_default_scheme(url, "http")).ok()?;
+/// Replaces the port in `address`, and adds no scheme. Returns `None` if the address has no host.
+fn with_port(address: &str, port: u16) -> Option<String> {
+    // This scheme has no default port, which the URL would omit.
+    let mut url = reqwest::Url::parse(&with_default_scheme(address, "tcp")).ok()?;
     url.set_port(Some(port)).ok()?;
     url.set_path("");
-    Some(url.as_str().trim_end_matches('/').to_owned())
+    let text = url.as_str().trim_end_matches('/');
+    Some(if address.contains("://") { text } else { text.trim_start_matches("tcp://") }.to_owned())
 }
 
 #[cfg(test)]
@@ -170,8 +172,8 @@ mod tests {
         check("http://localhost:8558", "http://localhost:9");
         check("https://a.example", "https://a.example:9");
         check("https://[::1]:8558/", "https://[::1]:9");
-        check("[::1]", "http://[::1]:9");
-        check("a.example:8558/v1", "http://a.example:9");
+        check("[::1]", "[::1]:9");
+        check("a.example:8558/v1", "a.example:9");
         assert_eq!([with_port("http://", 9), with_port("unix:///run/q.sock", 9)], [None, None]);
     }
 

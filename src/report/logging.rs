@@ -58,7 +58,9 @@ impl LogLevel {
             Self::Error => (LevelFilter::ERROR, LevelFilter::WARN),
         };
         // A target matches by prefix, so this covers all of our crates.
-        Targets::new().with_target("quorate", quorate_level).with_default(library_level)
+        let targets = Targets::new().with_target("quorate", quorate_level).with_default(library_level);
+        // It logs each malformed request as an error, such as the TLS handshake that the CLI tries first.
+        if self == Self::Trace { targets } else { targets.with_target("actix_http::h1::dispatcher", LevelFilter::OFF) }
     }
 
     /// Returns the name of the level in `tracing`.

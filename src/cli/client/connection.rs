@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io::ErrorKind;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_api::Endpoint;
@@ -34,6 +34,10 @@ pub(super) struct Connection {
     loopback: Option<Arc<TrustedLoopback>>,
     tls_probe: Option<Probe>,
     has_client_certificate: bool,
+    /// The address with `http://`, if requests may fall back to it.
+    plain: Option<Url>,
+    /// Whether they do, once the server has responded.
+    is_plain: OnceLock<bool>,
     /// Sent with every request.
     headers: HeaderMap,
 }
@@ -48,6 +52,8 @@ impl Connection {
         let config =
             tls_client.config().map_err(|error| setting_error(&format!("{}: {}", error.path.display(), error.why)))?;
         let has_client_certificate = tls_client.identity.is_some();
+        // A CA or a client certificate says that the user expects TLS.
+        let may_fall_back = tls_client.ca_source.is_none() && !has_client_certificate;
         let tls_probe = origin.url().filter(|_| origin.uses_tls()).and_then(|url| {
             let host = url.host_str()?.to_owned();
             Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
@@ -79,6 +85,8 @@ impl Connection {
             loopback,
             tls_probe,
             has_client_certificate,
+            plain: if may_fall_back { origin.plain } else { None },
+            is_plain: OnceLock::new(),
             headers,
         })
     }
@@ -90,7 +98,15 @@ impl Connection {
 
     /// The agent's address, for messages.
     pub(super) fn display_address(&self) -> String {
-        self.display_address.clone()
+        match self.fallback() {
+            Some(_) => self.display_address.replacen("https", "http", 1),
+            None => self.display_address.clone(),
+        }
+    }
+
+    /// The address with `http://`, if requests have fallen back to it.
+    fn fallback(&self) -> Option<&Url> {
+        if self.is_plain.get() == Some(&true) { self.plain.as_ref() } else { None }
     }
 
     /// Builds a request without a timeout.
@@ -100,9 +116,38 @@ impl Connection {
         self.http.request(method, format!("{}{target}", self.base)).headers(self.headers.clone())
     }
 
+    /// Sends a request. Without a scheme in the address, it uses TLS unless the server answers a handshake in HTTP.
+    pub(super) async fn send(&self, request: RequestBuilder) -> reqwest::Result<reqwest::Response> {
+        let mut request = request.build()?;
+        if let (Some(plain), None) = (&self.plain, self.is_plain.get()) {
+            let is_plain = self.answers_in_http(plain, request.timeout().copied().unwrap_or(RESPONSE_TIMEOUT)).await?;
+            self.is_plain.get_or_init(|| is_plain);
+        }
+        if let Some(plain) = self.fallback() {
+            *request.url_mut() = relocate(request.url().clone(), "http", plain.port_or_known_default());
+        }
+        self.http.execute(request).await
+    }
+
+    /// Starts TLS with the server, and sends no token. Without a port, it tries 80 only if 443 refuses the connection.
+    async fn answers_in_http(&self, plain: &Url, timeout: Duration) -> reqwest::Result<bool> {
+        let tls_url = self.request(GET_LIVE).build()?.url().clone();
+        let plain_url = relocate(tls_url.clone(), "https", plain.port_or_known_default());
+        let head = |url: &Url| self.http.head(url.clone()).timeout(timeout).send();
+        let is_http = |error: &reqwest::Error| tls::tls_problem(error, false) == Some(TlsProblem::ServerIsPlain);
+        match head(&tls_url).await {
+            Ok(_) => Ok(false),
+            Err(error) if tls_url == plain_url && is_http(&error) => Ok(true),
+            Err(error) if tls_url != plain_url && io_kind(&error) == Some(ErrorKind::ConnectionRefused) => {
+                if head(&plain_url).await.is_err_and(|error| is_http(&error)) { Ok(true) } else { Err(error) }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Checks that the agent is alive. A client error, such as 403, counts as alive.
     pub(super) async fn probe(&self) -> Result<(), ClientError> {
-        let result = self.request(GET_LIVE).timeout(PROBE_TIMEOUT).send().await;
+        let result = self.send(self.request(GET_LIVE).timeout(PROBE_TIMEOUT)).await;
         let response = result.map_err(|error| self.transport_error(&error))?;
         if response.status().is_server_error() {
             return Err(ClientError::Unreachable(
@@ -117,14 +162,15 @@ impl Connection {
 
     /// Returns the status of a read, or `None` if there is no response in time.
     pub(super) async fn status_of(&self, endpoint: Endpoint, timeout: Duration) -> Option<StatusCode> {
-        Some(self.request(endpoint).timeout(timeout).send().await.ok()?.status())
+        Some(self.send(self.request(endpoint).timeout(timeout)).await.ok()?.status())
     }
 
     /// Explains why a request got no response.
     pub(super) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
-        let address = self.display_address.clone();
+        let address = self.display_address();
+        let tls_probe = if self.fallback().is_some() { None } else { self.tls_probe.as_ref() };
         let was_closed = !error.is_connect() && !error.is_timeout();
-        let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.tls_probe) {
+        let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), tls_probe) {
             (None, Some(probe)) if was_closed => probe.diagnose(),
             (generic_problem @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.diagnose().or(generic_problem),
             // The server closed a plain HTTP connection. If it expects TLS, report that as the cause.
@@ -152,6 +198,12 @@ impl Connection {
             None => url.as_ref().and_then(Url::host_str).is_some_and(speaks_tls),
         }
     }
+}
+
+/// Returns the URL with another scheme and port.
+fn relocate(mut url: Url, scheme: &str, port: Option<u16>) -> Url {
+    url.set_scheme(scheme).and_then(|()| url.set_port(port)).expect("an HTTP URL has a host");
+    url
 }
 
 /// Returns the kind of the underlying I/O error, if any.

@@ -25,7 +25,7 @@ pub(super) struct Response<'a> {
 impl<'a> Response<'a> {
     /// Sends a request with heartbeats enabled and waits for the final status.
     pub(super) async fn receive(agent: &'a Connection, request: RequestBuilder) -> Result<Self, ClientError> {
-        let http = request.header(HEADER, VERSION).send().await.map_err(|error| agent.transport_error(&error))?;
+        let http = agent.send(request.header(HEADER, VERSION)).await.map_err(|error| agent.transport_error(&error))?;
         let mut response = Self::unframed(agent, http);
         let media_type = response.http.headers().get(CONTENT_TYPE);
         if media_type.is_some_and(|it| it.as_bytes().starts_with(MEDIA_TYPE.as_bytes())) {
