@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jsonc_parser::common::{Range, Ranged as _};
+use jsonc_parser::errors::ParseErrorKind;
 use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
 
 use super::diagnostic::Diagnostic;
@@ -26,7 +27,10 @@ const STRICT: ParseOptions = ParseOptions {
 /// Parses a whole file, which must hold one object.
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
     let parsed = parse_to_ast(&file.text, &CollectOptions::default(), &STRICT).map_err(|error| {
-        let message = format!("not valid JSON: {}", error.kind().to_string().to_lowercase());
+        let message = match error.kind() {
+            ParseErrorKind::NestingDepthExceeded => "the file is nested more than 512 levels deep".to_owned(),
+            kind => format!("not valid JSON: {}", kind.to_string().to_lowercase()),
+        };
         Diagnostic::error(message).at(&span(file, error.range()), "detected here")
     })?;
     match parsed.value.map(|root| convert(file, root, None).kind) {
@@ -96,7 +100,7 @@ mod tests {
         ] {
             assert_eq!(tree(text).expect_err("refused").to_string(), expected);
         }
-        assert!(tree(&"[".repeat(100_000)).is_err());
+        assert!(tree(&"[".repeat(100_000)).expect_err("refused").to_string().contains("more than 512 levels"));
     }
 
     #[test]

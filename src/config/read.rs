@@ -49,6 +49,11 @@ pub(super) trait Read: Sized {
     /// Reads one value. `path` is its name in messages (`task.buffer_period`). Returns `None` after reporting an error.
     fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self>;
 
+    /// Returns how many blocks one value defines.
+    fn block_count(_value: &Value) -> usize {
+        1
+    }
+
     /// Merges in the same key's value from a later configuration file.
     fn merge_from(&mut self, other: Self) {
         *self = other;
@@ -121,6 +126,10 @@ impl Read for Value {
 
     fn read(value: &Value, _: &str, _: &mut Diagnostics) -> Option<Self> {
         Some(value.clone())
+    }
+
+    fn block_count(value: &Value) -> usize {
+        Labeled::block_count(value)
     }
 }
 

@@ -156,7 +156,12 @@ fn condition_block(value: &Value) -> Result<Option<Value>, String> {
     };
     reject_unknown_keys(fields, &CONDITIONS.map(api_name), "condition")?;
     let with_body = |label: Key| Some((label, fields.get(&api_name(label)).filter(|body| !body.is_null())?));
-    let Some((label, body)) = CONDITIONS.into_iter().find_map(with_body) else { return Ok(None) };
+    let mut blocks = CONDITIONS.into_iter().filter_map(with_body);
+    let Some((label, body)) = blocks.next() else { return Ok(None) };
+    if let Some((other, _)) = blocks.next() {
+        let [first, second] = [label, other].map(api_name);
+        return Err(format!("`condition` has both `{first}` and `{second}`: list each as an item of `conditions`"));
+    }
     Ok(Some(Value::Object(Map::from_iter([(label.name.to_owned(), normalize_body(body)?)]))))
 }
 

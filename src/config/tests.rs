@@ -492,6 +492,8 @@ fn errors_in_other_blocks_are_reported() {
             "driver \"terraform-cloud\" {}".to_owned(),
             "`driver \"terraform-cloud\"` is not supported: it is a HashiCorp service",
         ),
+        ("task {}\n".repeat(20_001), "a file can have at most 20000 `task` blocks"),
+        (format!("task = [{}]", "0,".repeat(20_001)), "a file can have at most 20000 `task` blocks"),
         ("driver { log = true }".to_owned(), "`driver` needs a label"),
         ("driver \"terraform\" { backend \"s4\" {} }".to_owned(), "unsupported Terraform backend by Sync \"s4\""),
         ("driver \"terraform\" { version = \"1.9\" }".to_owned(), "`version` \"1.9\" is not an exact version"),

@@ -23,10 +23,10 @@ pub enum LiteralError {
     #[error("{0} is not allowed in the value of a variable; a string needs quotes, and `${{` in it is written `$${{`")]
     NotConstant(&'static str),
     /// The value is nested too deeply.
-    #[error("nested deeper than {DEPTH_MAX}")]
+    #[error("nested more than {DEPTH_MAX} levels deep")]
     Depth,
     /// The value exceeds the size limit.
-    #[error("longer than {TEXT_MAX} bytes")]
+    #[error("larger than the limit of {} MiB", TEXT_MAX >> 20)]
     Length,
 }
 

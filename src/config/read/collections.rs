@@ -3,30 +3,22 @@
 use std::collections::BTreeMap;
 
 use super::{Read, Spanned, report_type_mismatch, spanned, warn_converted};
-use crate::diagnostic::Diagnostics;
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::tree::{Entry, Kind, Value};
+
+/// The maximum number of blocks of one kind in a file.
+const BLOCKS_MAX: usize = 20_000;
 
 /// Reads a list, treating a single value as a one-item list. Later files replace the whole list.
 impl<T: Read> Read for Vec<Spanned<T>> {
     const TAKES_LISTS: bool = true;
 
     fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
-        let items = match &value.kind {
-            Kind::List(items) => items.as_slice(),
-            Kind::Object(_) => std::slice::from_ref(value),
-            Kind::Null | Kind::Bool(_) | Kind::Number(_) | Kind::Text(_) => {
-                warn_converted(
-                    value,
-                    path,
-                    "a list",
-                    "it is read as a one-item list",
-                    "write it in brackets: [..]",
-                    problems,
-                );
-                std::slice::from_ref(value)
-            }
-        };
-        let parsed: Vec<_> = items
+        if !matches!(value.kind, Kind::List(_) | Kind::Object(_)) {
+            let meaning = "it is read as a one-item list";
+            warn_converted(value, path, "a list", meaning, "write it in brackets: [..]", problems);
+        }
+        let parsed: Vec<_> = items(value)
             .iter()
             .map(|item| {
                 let span = item.span.clone();
@@ -81,6 +73,11 @@ impl<T: Read> Read for BTreeMap<String, Spanned<T>> {
     }
 }
 
+/// Returns the items of a list, or else the value itself.
+pub(super) fn items(value: &Value) -> &[Value] {
+    if let Kind::List(items) = &value.kind { items } else { std::slice::from_ref(value) }
+}
+
 /// Blocks that may be repeated. Later files append.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Repeated<T>(pub(crate) Vec<Spanned<T>>);
@@ -99,6 +96,12 @@ impl<T: Read> Read for Repeated<T> {
 
     fn collect(entries: &[&Entry], path: &str, problems: &mut Diagnostics) -> Option<Spanned<Self>> {
         let first = entries.first()?;
+        // A block takes kilobytes once it is read, so count before reading.
+        if entries.iter().flat_map(|entry| items(&entry.value)).map(T::block_count).sum::<usize>() > BLOCKS_MAX {
+            let diagnostic = Diagnostic::error(format!("a file can have at most {BLOCKS_MAX} `{path}` blocks"));
+            problems.add(diagnostic.at(&first.key_span, "the first one").help("remove some, or split the file"));
+            return None;
+        }
         let mut blocks = Vec::new();
         for entry in entries {
             if let Some(mut parsed) = Self::read(&entry.value, path, problems) {

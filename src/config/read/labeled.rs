@@ -1,5 +1,6 @@
 //! Blocks with a label: `driver "terraform" { .. }`.
 
+use super::collections::items;
 use super::{Read, report_type_mismatch, unwrap_single_kind};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::span::Format;
@@ -26,6 +27,12 @@ impl Read for Labeled {
             return None;
         }
         Some(Self(entries))
+    }
+
+    /// In JSON, one object can have many labels, and each label a list of blocks.
+    fn block_count(value: &Value) -> usize {
+        let Kind::Object(object) = unwrap_single_kind(value) else { return 1 };
+        object.entries.iter().map(|entry| items(&entry.value).len()).sum::<usize>().max(1)
     }
 
     fn merge_from(&mut self, other: Self) {

@@ -93,7 +93,7 @@ fn auth(
     problems: &mut Diagnostics,
 ) -> Option<(Credential, Credential)> {
     let Some(auth) = raw.auth.as_ref().map(|auth| &auth.value) else {
-        let (user, password) = env("CONSUL_HTTP_AUTH", config_context)?.split_once(':')?;
+        let (user, password) = env("CONSUL_HTTP_AUTH", config_context)?.trim_matches('\r').split_once(':')?;
         return Some((user.into(), password.into()));
     };
     let has_credentials = non_empty(auth.username.as_ref()).or(non_empty(auth.password.as_ref())).is_some();

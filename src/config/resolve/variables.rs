@@ -13,6 +13,7 @@ use quorate_core::definition::spec::{QuotedVariables, Quoting, REDACTED};
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
+use quorate_terraform::literal::LiteralError;
 use quorate_terraform::module_variables::declared_types;
 use quorate_terraform::template::{is_template_variable, template_lookups};
 
@@ -84,11 +85,22 @@ fn check_value(name: &str, text: &str, span: &Span) -> Result<(), Diagnostic> {
         Err(Diagnostic::error(message).at(span, "not a value").help("use the actual secret"))
     } else {
         literal::from_text(text).map(drop).map_err(|reason| {
-            Diagnostic::error(format!("variable `{name}` is not a valid literal: {reason}"))
-                .at(span, "expected a constant in Terraform syntax")
-                .help(format!("a string needs inner quotes: {name} = \"\\\"TEXT\\\"\""))
+            limit_error(name, &reason, span).unwrap_or_else(|| {
+                Diagnostic::error(format!("variable `{name}` is not a valid literal: {reason}"))
+                    .at(span, "expected a constant in Terraform syntax")
+                    .help(format!("a string needs inner quotes: {name} = \"\\\"TEXT\\\"\""))
+            })
         })
     }
+}
+
+/// Returns the error for a value whose only problem is a limit.
+fn limit_error(name: &str, reason: &LiteralError, span: &Span) -> Option<Diagnostic> {
+    matches!(reason, LiteralError::Depth | LiteralError::Length).then(|| {
+        Diagnostic::error(format!("variable `{name}` is {reason}"))
+            .at(span, "here")
+            .help("put the data in a file that the module reads")
+    })
 }
 
 /// The variable files of all tasks.
@@ -135,11 +147,11 @@ fn from_file(
     let mut values = BTreeMap::new();
     for Variable { name, text, span } in parsed.map_err(&mut report).unwrap_or_default() {
         if let Err(reason) = literal::from_text(&text) {
-            report(
+            report(limit_error(&name, &reason, &span).unwrap_or_else(|| {
                 Diagnostic::error(format!("variable `{name}` is not a constant"))
                     .at(&span, "here")
-                    .help(reason.to_string()),
-            );
+                    .help(reason.to_string())
+            }));
         } else if values.insert(name.clone(), text).is_some() {
             let message = format!("variable `{name}` is set twice in one file");
             report(

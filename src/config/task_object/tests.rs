@@ -110,8 +110,10 @@ fn every_kind_of_task_survives_a_round_trip() {
 #[test]
 fn the_condition_resolves_to_its_query() {
     let kv = json!({"consul_kv": {"path": "/fw/mode"}, "schedule": {"cron": "* * * * *"}});
-    let spec = read(&task(&json!({"condition": kv}))).unwrap();
-    let Condition::ConsulKv { kv, use_as_module_input: true } = spec.condition else { panic!("the first in order") };
+    let error = read(&task(&json!({"condition": kv}))).unwrap_err();
+    assert!(format!("{error:?}").contains("has both `consul_kv` and `schedule`"), "{error:?}");
+    let spec = read(&task(&json!({"condition": {"consul_kv": kv["consul_kv"], "schedule": null}}))).unwrap();
+    let Condition::ConsulKv { kv, use_as_module_input: true } = spec.condition else { panic!("not its only type") };
     assert_eq!((kv.path.as_str(), kv.recurse), ("fw/mode", false));
 
     let both = json!({"services": {"names": ["web"], "regexp": "x", "filter": "f"}});

@@ -45,7 +45,7 @@ impl Settings {
     /// Returns the credentials from when the configuration was loaded.
     pub fn configured_credentials(&self) -> Credentials {
         let auth = self.auth.as_ref().map(|(user, password)| (user.expose().to_owned(), password.expose().into()));
-        Credentials { token: self.token.expose().into(), auth }
+        Credentials { token: self.token.expose().trim().into(), auth }
     }
 
     /// Returns the credentials to send now. Reads their files.
@@ -56,7 +56,7 @@ impl Settings {
         let auth = self.auth.as_ref().zip(auth).map(|(settings, (user, password))| {
             (reread(&settings.0, user.into()).expose().to_owned(), reread(&settings.1, password))
         });
-        Credentials { token: reread(&self.token, token), auth }
+        Credentials { token: reread(&self.token, token).expose().trim().into(), auth }
     }
 
     /// Replaces the Vault templates among the credentials with their values.

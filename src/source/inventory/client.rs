@@ -188,7 +188,7 @@ impl Connection {
     fn header_map(&self) -> Result<HeaderMap, String> {
         let mut headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]);
         for (name, text) in &self.headers {
-            let mut value = HeaderValue::from_str(text)
+            let mut value = HeaderValue::from_str(text.trim_matches('\r'))
                 .map_err(|_| format!("the value of the {name} header contains a line break or a control character"))?;
             value.set_sensitive(!name.starts_with("impersonate-"));
             headers.append(*name, value);

@@ -62,7 +62,7 @@ fn a_non_constant_expression_is_refused() {
     refuse("", "needs quotes");
     refuse("1\nx = 2", "expected the end of the value at line 2, column 1");
     refuse("<<E\nE\nservices = {}\nE", "expected the end of the value");
-    refuse(&("[".repeat(40) + &"]".repeat(40)), "nested deeper");
+    refuse(&("[".repeat(40) + &"]".repeat(40)), "nested more than 32 levels");
 }
 
 #[test]
