@@ -23,7 +23,10 @@ x-agent: &agent
   # a1 builds this image for all agents.
   image: quorate
   pull_policy: never
-  depends_on: [lb, web]
+  depends_on:
+    keygen: { condition: service_completed_successfully }
+    lb: { condition: service_started }
+    web: { condition: service_started }
   restart: "no"
   # On shutdown, an agent gives its runs their grace period, then transfers leadership.
   stop_grace_period: 2m
@@ -45,19 +48,27 @@ services:
     hostname: a1
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a1"]
     ports: ["127.0.0.1:8558:8558"]
-    volumes: ["./examples/compose:/etc/quorate:ro", "a1:/quorate/data", "pool:/pool"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a1:/quorate/data", "key:/key:ro", "pool:/pool"]
   a2:
     <<: *agent
     hostname: a2
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a2"]
     ports: ["127.0.0.1:8568:8558"]
-    volumes: ["./examples/compose:/etc/quorate:ro", "a2:/quorate/data", "pool:/pool"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a2:/quorate/data", "key:/key:ro", "pool:/pool"]
   a3:
     <<: *agent
     hostname: a3
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a3"]
     ports: ["127.0.0.1:8578:8558"]
-    volumes: ["./examples/compose:/etc/quorate:ro", "a3:/quorate/data", "pool:/pool"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a3:/quorate/data", "key:/key:ro", "pool:/pool"]
+
+  # Generates the gossip encryption key once. Without it, any user of the host could join the cluster.
+  keygen:
+    image: quorate
+    pull_policy: never
+    network_mode: none
+    entrypoint: ["sh", "-ec", "test -s /key/gossip.key || { umask 077; quorate keygen > /key/gossip.key; }"]
+    volumes: ["key:/key"]
 
   # The service. Each container responds with its host name.
   web:
@@ -88,6 +99,7 @@ volumes:
   a1:
   a2:
   a3:
+  key:
   pool:
 
 networks:

@@ -1,5 +1,6 @@
-# Three agents on three machines of a Nomad cluster, using the packaged binaries. Set the values in `locals`, and
-# first add client.hcl to the Nomad configuration on these machines.
+# Three agents on three machines of a Nomad cluster, using the packaged binaries and the files of `quorate config init`.
+# Give that command the addresses that Nomad uses for the machines. Copy its files as it says, but do not enable the
+# systemd unit. Add client.hcl to the Nomad configuration on these machines, and set the values in `locals`.
 #
 #   nomad job plan deploy/nomad/quorate.nomad.hcl
 #   nomad job run  deploy/nomad/quorate.nomad.hcl
@@ -8,8 +9,6 @@ locals {
   datacenters = ["dc1"]
   # The machines that run agents. `constraint` uses them too, because a data directory stays on its machine.
   machines = ["edge-1", "edge-2", "edge-3"]
-  # A file on each machine with the gossip encryption key: quorate keygen
-  gossip_key = "/etc/quorate/secrets/gossip.key"
   # In MB, for the agent and all its runs together. Terraform and each provider need 100 MB or more, for each of
   # max_parallel runs. Above this limit the kernel kills one of them.
   memory = 2048
@@ -68,13 +67,15 @@ job "quorate" {
       name     = "quorate"
       port     = "http"
       provider = "nomad"
-      # This path needs no token: see `access` below.
+      # This path needs no token. Nomad does not know the cluster's CA, and the check sends nothing secret.
       check {
-        name     = "ready"
-        type     = "http"
-        path     = "/readyz"
-        interval = "5s"
-        timeout  = "2s"
+        name            = "ready"
+        type            = "http"
+        protocol        = "https"
+        tls_skip_verify = true
+        path            = "/readyz"
+        interval        = "5s"
+        timeout         = "2s"
       }
     }
 
@@ -86,33 +87,7 @@ job "quorate" {
 
       config {
         command = "/usr/bin/quorate"
-        args    = ["start", "-config-file", "${NOMAD_TASK_DIR}/quorate.hcl", "-config-dir", "/etc/quorate/tasks"]
-      }
-
-      template {
-        destination   = "local/quorate.hcl"
-        change_mode   = "signal"
-        change_signal = "SIGHUP"
-        data          = <<-EOT
-          id          = "{{ env "node.unique.name" }}"
-          http_addr   = "{{ env "NOMAD_ADDR_http" }}"
-          data_dir    = "/var/lib/quorate"
-          working_dir = "/var/lib/quorate/sync-tasks"
-
-          access { default = "deny" }
-
-          high_availability {
-            cluster {
-              name = "quorate"
-              gossip {
-                bind         = "{{ env "NOMAD_ADDR_gossip" }}"
-                join         = ${jsonencode(formatlist("%s:8559", local.machines))}
-                expect       = ${length(local.machines)}
-                encrypt_file = "${local.gossip_key}"
-              }
-            }
-          }
-        EOT
+        args    = ["start", "-config-dir", "/etc/quorate"]
       }
 
       resources {

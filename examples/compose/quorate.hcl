@@ -16,8 +16,8 @@ high_availability {
       join   = ["a1:8559", "a2:8559", "a3:8559"]
       expect = 3
 
-      # Acceptable only because the container network is private. Elsewhere, generate a key with `quorate keygen`.
-      encrypt = "none"
+      # The service `keygen` writes this key into a volume.
+      encrypt_file = "/key/gossip.key"
     }
   }
 }
