@@ -86,6 +86,7 @@ pub(super) fn log(event: &Event) {
         Event::DiskSpeedChanged { is_slow: false, .. } => info!("the disk is fast again"),
         Event::ReplicationFaultDetected { id, text } => warn!(member = %id, "{text}"),
         Event::ReplicationFaultCleared { id } => info!(member = %id, "the replication fault has cleared"),
+        Event::JoinAddressesAccepted => debug!("joined with the configured addresses"),
         Event::NoPeerResponse { advice } => warn!("{advice}"),
         Event::LearnersStranded { advice } => warn!("quorum lost: {advice}"),
         Event::Alarm { text } => error!("{text}"),

@@ -77,6 +77,8 @@ pub struct ReloadedConfig {
     pub blocks: RolloutBlocks,
     /// The driver and the providers as the files define them. Only new providers take effect.
     pub terraform: quorate_terraform::Settings,
+    /// The environment variables that the files read with `env(..)`.
+    pub secret_variables: BTreeSet<String>,
     /// Completes the reload. Dropping it changes nothing.
     pub commit: Box<dyn CommitReload>,
 }
@@ -197,6 +199,8 @@ pub struct RunEnvironment {
     pub inherited: Vec<(OsString, OsString)>,
     /// Variables that hold the agent's own secrets. A run receives them only if its configuration lists them.
     pub agent_secrets: BTreeSet<String>,
+    /// The variables that the configuration files read with `env(..)`.
+    pub secret_variables: BTreeSet<String>,
     /// The global `run_env`.
     pub run_env: RunEnv,
     /// Resolves secrets in templates.

@@ -498,7 +498,7 @@ pub struct ClusterTaskBody {
     /// With `per_service`: the services that failed, or whose failing instances the task keeps.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
-    /// The Consul permission that was missing when the task's first run searched for an existing Terraform state.
+    /// The Consul permission that the task needs to search for an existing Terraform state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_state_permission: Option<String>,
     /// The module or the command.

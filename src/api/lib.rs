@@ -82,8 +82,8 @@ pub struct Settings {
     pub limits: Limits,
     /// The audit trail, if there is one.
     pub audit: Option<AuditTrail>,
-    /// The admin socket, if any. Any client that can connect to it has full access.
-    pub admin_socket: Option<PathBuf>,
+    /// The admin socket. Any client that can connect to it has full access.
+    pub admin_socket: PathBuf,
     /// Whether the operator has explicitly allowed all remote callers full write access.
     pub insecure: bool,
     /// The local users that are not limited to the `read` role.
@@ -155,6 +155,8 @@ pub(crate) struct ApiContext {
     follower_requests: FollowerRequests,
     guard: guard::Guard,
     audit: Option<AuditTrail>,
+    /// The admin socket, unless it could not be created.
+    admin_socket: Option<PathBuf>,
     /// Whether the request arrived on the admin socket.
     is_admin_socket: bool,
     insecure: bool,
@@ -177,13 +179,21 @@ pub fn serve(
     let (tls, certificate) = tls.unzip();
     let bind_error = |source| ServeError::Bind { addr: settings.addr.clone(), source };
     let (listener, addr) = Listener::bind(&settings.addr).map_err(bind_error)?;
-    let admin_listener = settings.admin_socket.as_ref().map(|path| {
-        let bound = Listener::bind(&Addr::Unix(path.clone()));
-        bound.map(|(listener, _)| listener).map_err(|source| ServeError::AdminSocket { path: path.clone(), source })
-    });
-    let admin_listener = admin_listener.transpose()?;
+    let admin_listener = match Listener::bind(&Addr::Unix(settings.admin_socket.clone())) {
+        Ok((listener, _)) => Some(listener),
+        // Only the socket can create the first token.
+        Err(source) if handle.authorizer.rules().is_some() => {
+            return Err(ServeError::AdminSocket { path: settings.admin_socket.clone(), source });
+        }
+        Err(error) => {
+            tracing::info!(path = %settings.admin_socket.display(), %error, "running without the admin socket");
+            None
+        }
+    };
+    let admin_socket = admin_listener.is_some().then(|| settings.admin_socket.clone());
     let context = ApiContext {
         handle,
+        admin_socket: admin_socket.clone(),
         is_admin_socket: false,
         insecure: settings.insecure,
         service_name: settings.service_name.clone(),
@@ -212,7 +222,7 @@ pub fn serve(
             drop(result_tx.send(outcome));
         })
         .map_err(ServeError::Thread)?;
-    Ok(Server { addr, admin_socket: settings.admin_socket.clone(), stopped })
+    Ok(Server { addr, admin_socket, stopped })
 }
 
 async fn run(

@@ -531,7 +531,7 @@ routes! {
     PUT "/v1/cluster/state/{name}", PUSH_STATE => state fn state::push, ADMIN_TASK,
         [body(STATE_CONTENT), audit("state.push", Details::None)] =>
         describe("putState", "Replace a Terraform state")
-            .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
+            .query("force", json!({"type": "boolean"}), "Accept another lineage, an older serial, or a state that is missing resources of the current one.")
             .body::<Object>()
             .responds::<StatePushed>(200, "The change was committed.")
             .errors(&[404, 409, 423, 500, 501]);
@@ -554,6 +554,7 @@ routes! {
         [body(STATE_BODY), label(STATE_LABEL), audit("state.restore", Details::None)] =>
         describe("restoreState", "Restore an earlier state version")
             .query("version", json!({"type": "integer", "minimum": 0}), "A version number from the state history.").required()
+            .query("force", json!({"type": "boolean"}), "Accept a version that is missing resources of the current one.")
             .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 423, 500, 501]);
     POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,

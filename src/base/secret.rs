@@ -21,8 +21,10 @@ const NAME_PARTS: [&str; 11] = [
     "webhook",
 ];
 
-/// Environment variables with these suffixes are secrets, even if the configuration does not use them.
-const VARIABLE_SUFFIXES: [&str; 8] = ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "_KEY", "_AUTH", "CREDENTIALS", "_PASS"];
+/// Environment variables with these suffixes are secrets, even if the configuration does not use them. `PASS` and `PWD`
+/// alone would also match `GIT_ASKPASS` and `OLDPWD`.
+const VARIABLE_SUFFIXES: [&str; 10] =
+    ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "KEY", "_AUTH", "CREDENTIALS", "_PASS", "_PWD", "SSHPASS"];
 /// The prefix of Terraform registry tokens, which are also secrets.
 const VARIABLE_PREFIX: &str = "TF_TOKEN_";
 

@@ -1,7 +1,10 @@
 //! Asks the kernel which user owns a TCP socket on the loopback interface. A query takes microseconds.
+//!
+//! A query fails if the kernel cannot name the user: in a sandbox without netlink, or across a user namespace.
 
-use std::io;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
+use std::{fs, io};
 
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
@@ -13,6 +16,16 @@ use tokio::net::TcpStream;
 const LOOPBACK_INTERFACE: u32 = 1;
 /// `INET_DIAG_NOCOOKIE`, which selects a socket by its addresses alone.
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
+
+/// The kernel's default for `overflowuid`, which a sandbox may hide.
+const NOBODY: u32 = 65534;
+
+/// The ID that the kernel reports for all users outside this process's user namespace, if there are any.
+static UNMAPPED_UID: LazyLock<Option<u32>> = LazyLock::new(|| {
+    let overflow_uid =
+        fs::read_to_string("/proc/sys/kernel/overflowuid").ok().and_then(|text| text.trim().parse().ok());
+    is_partial(&fs::read_to_string("/proc/self/uid_map").ok()?).then_some(overflow_uid.unwrap_or(NOBODY))
+});
 
 /// The users that are trusted at the other end of a connection that proves no identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +92,17 @@ fn query(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     // A closed socket has no inode, and is reported as root's. For an unknown connection, the kernel reports a listener
     // on the same port.
     let is_open = socket.header.inode != 0 && socket.header.socket_id.destination_port == remote.port();
+    if is_open && Some(socket.header.uid) == *UNMAPPED_UID {
+        let uid = socket.header.uid;
+        return Err(io::Error::other(format!("uid {uid} stands for every user that this user namespace does not map")));
+    }
     Ok(is_open.then_some(socket.header.uid))
+}
+
+/// Whether the ranges in a `uid_map` leave out some users. Each line ends with the length of its range.
+fn is_partial(uid_map: &str) -> bool {
+    let lengths = uid_map.lines().filter_map(|line| line.split_whitespace().next_back()?.parse::<u64>().ok());
+    lengths.sum::<u64>() < u32::MAX.into()
 }
 
 #[cfg(test)]
@@ -116,5 +139,11 @@ mod tests {
         assert_eq!(of_listener(addr).unwrap(), Some(own_uid()));
         assert_eq!(query(addr, ([127, 0, 0, 1], 8558).into()).unwrap(), None, "it is not a client");
         assert_eq!(of_listener(([192, 0, 2, 1], port).into()).unwrap(), None);
+    }
+
+    #[test]
+    fn only_the_full_range_maps_every_user() {
+        assert!(!is_partial("         0          0 4294967295\n"));
+        assert!(is_partial("     65534       4242          1\n") && is_partial("0 1000 1\n1 100000 65536\n"));
     }
 }

@@ -83,7 +83,7 @@ pub(super) struct PullArgs {
 pub(super) struct PushArgs {
     #[command(flatten)]
     address: Address,
-    /// Push even if the file belongs to a different state (lineage) or is outdated (serial)
+    /// Push even if the file belongs to a different state (lineage), is outdated (serial), or is missing resources
     #[arg(long)]
     force: bool,
     /// Name of the task
@@ -114,6 +114,9 @@ pub(super) struct HistoryArgs {
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     address: Address,
+    /// Restore even if the version is missing resources of the current state, which the task then forgets
+    #[arg(long)]
+    force: bool,
     /// Version to restore, from `state history`
     #[arg(long, value_name = "N")]
     version: u64,
@@ -215,10 +218,14 @@ fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let (task, version) = (clean(&args.task), args.version);
     let to_failure = |error| Failure::new(format!("unable to restore the state of '{task}'\n{error}"));
     let old_history: TaskState = client.fetch(GET_STATE_HISTORY.with_path_param(&args.task)).map_err(to_failure)?;
-    client.call(RESTORE_STATE.with_path_param(&args.task).with("version", version)).map_err(to_failure)?;
+    client
+        .call(RESTORE_STATE.with_path_param(&args.task).with("version", version).flag("force", args.force))
+        .map_err(to_failure)?;
     print_stdout(&format!("==> Version {version} of the state of '{task}' was restored\n"))?;
     let Some(previous) = old_history.state.current.filter(|previous| *previous != version) else { return Ok(()) };
-    print_stdout(&format!("    To undo this, run:\n    quorate state restore -version {previous} {task}\n"))
+    print_stdout(&format!(
+        "    To undo this before the task runs again, run:\n    quorate state restore -force -version {previous} {task}\n"
+    ))
 }
 
 fn dismiss(args: &DismissArgs) -> Result<(), Failure> {

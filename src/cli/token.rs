@@ -148,10 +148,12 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
     let address = if use_address { args.address.pinned() } else { args.address.at_socket(&admin_socket_path(args)?) };
     let client = Client::new(&address)?;
     let value = client.call(BOOTSTRAP_TOKEN).map_err(|error| match &error {
-        ClientError::ConnectionRefused(_) | ClientError::ConnectFailed(..) | ClientError::Unreachable(..) => Failure::new(format!(
-            "unable to {action}\n{error}\nis the agent running with an `access` block, and is this its data directory? \
+        ClientError::ConnectionRefused(_) | ClientError::ConnectFailed(..) | ClientError::Unreachable(..) => {
+            Failure::new(format!(
+                "unable to {action}\n{error}\nis the agent running, and is this its data directory? \
              (-data-dir, -config-file); only the agent's user and root may use the socket"
-        )),
+            ))
+        }
         _ => request_failure(action, &error),
     })?;
     print_created(&client, &value, args.json, "The initial admin token")

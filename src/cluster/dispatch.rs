@@ -64,6 +64,13 @@ impl Cluster {
             self.outputs.queue.push_back(Output::Event(Event::NoPeerResponse { advice }));
         }
         self.refresh_view(reason, now);
+        if let Some(check) = &mut self.rejoin_check
+            && let Some(event) =
+                check.decide(&self.view, |member| self.membership.is_at_seed(&member.id, member.gossip_addr), now.mono)
+        {
+            self.rejoin_check = None;
+            self.outputs.queue.push_back(Output::Event(event));
+        }
         self.outputs.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
     }
 

@@ -24,6 +24,7 @@ pub mod membership;
 mod missing;
 pub mod no_leader;
 pub mod output;
+mod rejoin;
 mod run_id;
 #[cfg(feature = "testing")]
 pub mod samples;
@@ -107,6 +108,8 @@ pub struct Cluster {
     member_view_inputs: MemberViewInputs,
     missing_voters: MissingVoters,
     contact: ContactMonitor,
+    /// `None` once the agent may stay.
+    rejoin_check: Option<rejoin::RejoinCheck>,
     renewals: Renewals,
     outputs: Outputs,
     view: View,
@@ -155,6 +158,7 @@ impl Cluster {
             member_view_inputs: MemberViewInputs::default(),
             missing_voters,
             contact: ContactMonitor::new(now.mono),
+            rejoin_check: None,
             renewals: Renewals::default(),
             outputs: Outputs::default(),
             view,
@@ -238,6 +242,13 @@ impl Cluster {
     pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
         self.missing_voters.handle_address_book(&peers);
         self.membership.handle_address_book(peers, now);
+        self.process_outputs(now);
+    }
+
+    /// Sets the `join` and `contacts` with which this agent last joined, or `None` if they were never stored.
+    /// [`Event::JoinAddressesAccepted`] follows if the configured ones must replace them.
+    pub fn handle_stored_join_addresses(&mut self, stored: Option<&[String]>, now: Now) {
+        self.rejoin_check = rejoin::RejoinCheck::new(&self.settings, stored);
         self.process_outputs(now);
     }
 

@@ -287,6 +287,8 @@ pub enum Event {
         /// All current voters.
         voters: Vec<MemberId>,
     },
+    /// The agent has joined or rejoined its cluster with the configured `join` and `contacts`. Store them.
+    JoinAddressesAccepted,
     /// No other agent has responded since this process started.
     NoPeerResponse {
         /// Advice for the operator.

@@ -11,10 +11,10 @@ use super::{ADMIN_SOCKET, DATA_DIR, parse, source};
 /// What a configuration directory says about its agent's admin socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminSocket {
-    /// Where the socket is, if it is enabled.
+    /// Where the socket is.
     pub path: PathBuf,
-    /// Whether the agent has the socket. `None` if an unreadable or malformed file may contain the `access` block.
-    pub is_enabled: Option<bool>,
+    /// Whether the agent uses access control. `None` if an unreadable or malformed file may contain the `access` block.
+    pub has_access_control: Option<bool>,
 }
 
 impl AdminSocket {
@@ -28,12 +28,12 @@ impl AdminSocket {
                 Err(problem) => problems.add(problem),
             }
         }
-        let is_enabled = match &raw.access {
+        let has_access_control = match &raw.access {
             Some(access) => Some(access.value.enabled.as_ref().is_none_or(|enabled| enabled.value)),
             None if problems.has_errors() && directory.exists() => None,
             None => Some(false),
         };
         let data_dir = raw.data_dir.as_ref().map_or(DATA_DIR, |dir| &dir.value);
-        Self { path: cwd.join(data_dir).join(ADMIN_SOCKET), is_enabled }
+        Self { path: cwd.join(data_dir).join(ADMIN_SOCKET), has_access_control }
     }
 }

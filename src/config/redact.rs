@@ -20,6 +20,8 @@ use super::read::closest_match;
 /// Blocks and keys in which any value may be a secret.
 const SECRET_BLOCKS: [&str; 9] =
     ["auth", "authorization", "backend", "headers", "provider", "set", "task_env", "terraform_provider", "variables"];
+/// Keys whose value is a program and its arguments.
+const COMMANDS: [&str; 2] = ["command", "policy"];
 /// Free-form maps that contain no secrets.
 const PUBLIC_MAPS: [&str; 4] = ["cts_user_defined_meta", "labels", "node_meta", "required_providers"];
 /// Additional non-secret keys: those of `driver "terraform-cloud"`, and booleans that are named like secrets.
@@ -123,16 +125,20 @@ struct Scope {
     value: Privacy,
     /// The privacy of the values in the key's block. If `Unknown`, it depends on their own keys.
     block: Privacy,
+    /// Whether the key's list is a program and its arguments, which may be secret.
+    is_command: bool,
 }
 
 impl Scope {
+    /// The scope in which nothing is shown.
+    const SECRET: Self = Self { value: Privacy::Secret, block: Privacy::Secret, is_command: false };
     /// The scope after a bracket that has no key.
-    const KEYLESS: Self = Self { value: Privacy::Secret, block: Privacy::Unknown };
+    const KEYLESS: Self = Self { block: Privacy::Unknown, ..Self::SECRET };
 
     /// Returns the scope of `key`. `enclosing` is the privacy of the enclosing block.
     fn for_key(key: &str, enclosing: Privacy) -> Self {
         if enclosing == Privacy::Secret {
-            return Self { value: enclosing, block: enclosing };
+            return Self::SECRET;
         }
         let is_in = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(key));
         let is_known = is_known_key(key);
@@ -150,7 +156,7 @@ impl Scope {
         } else {
             enclosing
         };
-        Self { value, block }
+        Self { value, block, is_command: is_in(&COMMANDS) }
     }
 }
 
@@ -190,9 +196,13 @@ impl<'a> Scanner<'a> {
                     self.open_brackets.push(OpenBracket { is_list: next == '[', scope });
                 }
                 ('}' | ']', ..) => drop(self.open_brackets.pop()),
-                (',', ..) => {}
+                (',', ..) => {
+                    if let Some(list) = self.open_brackets.last_mut().filter(|it| it.is_list && it.scope.is_command) {
+                        list.scope = Scope::SECRET;
+                    }
+                }
                 ('=' | ':', Some((scope, false)), _) => key = Some((scope, true)),
-                ('=' | ':', ..) => key = Some((Scope { value: Privacy::Secret, block: Privacy::Secret }, true)),
+                ('=' | ':', ..) => key = Some((Scope::SECRET, true)),
                 (_, Some((scope, true)), _) | (_, _, Some(scope)) => self.value(scope.value),
                 _ => key = self.key().map(|scope| (scope, false)),
             }
@@ -295,7 +305,7 @@ impl<'a> Scanner<'a> {
                 }
             }
             // The last word may be the next key.
-            scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
+            scope = Scope::SECRET;
         }
         Some(scope)
     }
@@ -306,7 +316,7 @@ impl<'a> Scanner<'a> {
         self.offset = self.line_end();
         let line = &self.redacted.text[start..self.offset];
         for _ in line.matches('}').count()..line.matches('{').count() {
-            let scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
+            let scope = Scope::SECRET;
             self.open_brackets.push(OpenBracket { is_list: false, scope });
         }
         self.redacted.hide(start..self.offset);
@@ -402,7 +412,7 @@ mod tests {
     fn public_values_are_shown() {
         for text in [
             "port = 8558\r\nconsul { address = \"https://c:8501\", tls { key = \"k.pem\" } }",
-            "task {\n command = [\"a\", \"b\"]\n condition \"schedule\" { cron = \"@daily\" }\n timeout = 5s\n}",
+            "task {\n command = [\"a\"]\n after = [\"a\", \"b\"]\n condition \"schedule\" { cron = \"@daily\" }\n timeout = 5s\n}",
             r#"{"task": [{"condition": {"services": {"names": ["web"], "cts_user_defined_meta": {"site": "fra1"}}}}]}"#,
             "terraform_provider \"aws\" { insecure = true }\nid = \"after\"",
             "vault { token = file(\"/run/token\") vault_agent_token_file = \"/run/token\" }",
@@ -435,6 +445,8 @@ mod tests {
             r#"token = "a"hunter2""#,
             r#"token = "a" + "hunter2""#,
             r#"token = ["hunter2"]"#,
+            r#"command = ["lb", "-p", "hunter2"]"#,
+            r#"{"policy": ["check", "hunter2"}"#,
             "token = \"a\nhunter2 = b\"",
             "token = <<EOF\nhunter2 = 1\nEOF",
             "token <<EOF\nhunter2 = 1\nEOF",

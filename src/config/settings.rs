@@ -170,6 +170,13 @@ pub struct EnvNames {
     pub run_secrets: BTreeSet<String>,
 }
 
+impl EnvNames {
+    /// Returns the variables of both kinds.
+    pub fn all(&self) -> BTreeSet<String> {
+        &self.agent_secrets | &self.run_secrets
+    }
+}
+
 /// `high_availability`: the cluster this agent belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HighAvailability {

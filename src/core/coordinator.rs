@@ -628,6 +628,7 @@ impl Coordinator {
                     }
                     start.tick = state.tasks.view().scheduled_time(start.run, state.time.zone);
                     start.workspace = workspaces::for_run(&start.spec, state);
+                    start.stops_if_search_denied = start.workspace.is_some() && !state.term.is_denied_search_dismissed;
                     applied::record_start(&start, state);
                     callers::record_preview(&start, state);
                     callers::with_one_off(start.run, state, |one_off, state| {

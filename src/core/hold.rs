@@ -171,6 +171,17 @@ impl Hold {
         Self { text, ..Self::lost_apply(task, run, agent) }
     }
 
+    /// Creates the warning for resources whose creation got no response, and that no later apply created or destroyed. It
+    /// belongs to no run, so it never becomes a hold.
+    pub fn unanswered_creations(task: &str, resources: ResourcesToCheck) -> Self {
+        let text = format!(
+            "the device did not respond while an apply was creating resources that the task no longer needs, so it may \
+             have them although the state does not. `quorate task show {task}` lists them. Look for them on the \
+             device, and delete them, unless another address manages the same object"
+        );
+        Self { blocks: false, resources: Unencoded(resources), ..Self::new(task, Reason::LostApply, text) }
+    }
+
     /// Creates the warning for an apply that could write its state neither to the backend nor to a file.
     pub fn lost_state_file(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
@@ -194,8 +205,10 @@ impl Hold {
     /// Turns a lost-apply warning into a hold if it is the third that lists the creation of one resource, because every
     /// retry may leave another duplicate. `holds` are those that the task has.
     pub(crate) fn hold_if_repeated(&mut self, holds: &[Self]) {
-        let (same, earlier): (Vec<&Self>, Vec<&Self>) =
-            holds.iter().filter(|hold| hold.reason == Reason::LostApply).partition(|hold| hold.has_same_cause(self));
+        let (same, earlier): (Vec<&Self>, Vec<&Self>) = holds
+            .iter()
+            .filter(|hold| hold.reason == Reason::LostApply && hold.run.is_some())
+            .partition(|hold| hold.has_same_cause(self));
         let earlier: Vec<BTreeSet<&str>> = earlier.iter().map(|hold| hold.creations().collect()).collect();
         let is_repeated =
             |address| earlier.iter().filter(|created| created.contains(address)).count() + 1 >= LOST_CREATIONS_MAX;
@@ -412,5 +425,18 @@ mod tests {
     fn the_serialized_reason_matches_its_display_name() {
         let stored = serde_json::to_value(Reason::StateNearLimit).unwrap();
         assert_eq!(stored, Reason::StateNearLimit.as_str());
+    }
+
+    #[test]
+    fn unanswered_creations_do_not_count_toward_a_hold() {
+        let resources =
+            ResourcesToCheck::new(vec![crate::resource_changes::ResourceChange::new(Action::Create, "a.b")], 0);
+        let lost = |run| Hold {
+            resources: Unencoded(resources.clone()),
+            ..Hold::lost_apply("t", RunId::from_u128(run), &"a1")
+        };
+        let mut second = lost(2);
+        second.hold_if_repeated(&[Hold::unanswered_creations("t", resources.clone()), lost(1)]);
+        assert!(!second.blocks);
     }
 }

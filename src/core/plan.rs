@@ -106,6 +106,18 @@ struct Import {
     id: Option<String>,
 }
 
+/// What applying a plan does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlanEffect {
+    /// It only reads data sources, as Terraform does in every apply for those in a `check` block.
+    OnlyReads,
+    /// It changes, moves, imports or forgets a resource, changes an output, or invokes an action.
+    Changes {
+        /// The number of resources that it destroys.
+        destroy_count: u64,
+    },
+}
+
 /// What two plans must have in common to match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strictness<'a> {
@@ -184,6 +196,17 @@ impl TerraformPlan {
     pub fn summary(&self) -> ChangeSummary {
         let outputs = self.output_changes.values().filter(|output| !output.has_action("no-op")).count();
         ChangeSummary { outputs: outputs as u64, ..ChangeSummary::from_changes(&self.changes()) }
+    }
+
+    /// Returns what applying the plan does.
+    pub fn effect(&self) -> PlanEffect {
+        let ChangeSummary { destroy: destroy_count, outputs, .. } = self.summary();
+        let only_reads = self.resource_changes.iter().all(|it| !it.is_changed() || it.change.actions == ["read"]);
+        if only_reads && outputs == 0 && self.action_invocations.is_empty() {
+            PlanEffect::OnlyReads
+        } else {
+            PlanEffect::Changes { destroy_count }
+        }
     }
 
     /// Reduces the plan to the changed resources and outputs, with sensitive values redacted.

@@ -25,6 +25,7 @@ mod credentials;
 mod decide;
 mod document;
 pub mod file;
+mod forgotten;
 pub mod holds;
 mod list;
 mod orphans;
@@ -36,7 +37,7 @@ pub use self::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, St
 pub(crate) use self::content::with_version;
 pub use self::content::{ContentError, ContentKind, StateMetadata, md5 as content_md5};
 pub use self::credentials::{Credential, StateAccess, StateAuthError, StateCredentials};
-pub use self::decide::{StateDecision, decide, is_task_name, required_content_key};
+pub use self::decide::{Contents, StateDecision, decide, is_task_name, required_content_keys};
 pub use self::document::{
     CONTENT_PREFIX, INDEX_PREFIX, Lock, StateIndex, UnsavedStateRecord, Version, content_key, index_key, shell_quote,
 };

@@ -13,6 +13,7 @@
 
 pub mod actions;
 pub mod apply_reports;
+pub mod checks;
 pub mod search;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use self::actions::PendingActions;
+use self::checks::FailedChecks;
 use self::usage::StateUsage;
 use crate::extensible::{UnknownFields, is_default};
 use crate::state::file::StateOutline;
@@ -85,7 +87,16 @@ impl fmt::Display for BackendAccess {
     }
 }
 
-/// Why a task that started without a state may have one elsewhere.
+/// What the task status shows of a record.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WorkspaceWarnings {
+    /// The warnings of the search for a state that no operator has dismissed.
+    pub search: SearchWarnings,
+    /// The module's `check` blocks that fail.
+    pub failed_checks: FailedChecks,
+}
+
+/// Why a task without a state may have one elsewhere.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SearchWarnings {

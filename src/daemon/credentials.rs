@@ -6,12 +6,12 @@ use quorate_api::TrustedUsers;
 pub(super) fn describe_authentication(settings: &quorate_config::Settings, http: &quorate_api::Settings) -> String {
     let requires_client_cert = http.tls.as_ref().is_some_and(|tls| tls.client_cas.is_some());
     let certificate_note = if requires_client_cert { ", client certificate required" } else { "" };
-    match (&settings.api.access, &http.admin_socket) {
-        (Some(rules), Some(admin)) => {
+    match &settings.api.access {
+        Some(rules) => {
             format!(
                 "{certificate_note}; access control is enabled, default {:?}, {} for the local administrator",
                 rules.default.as_str(),
-                admin.display()
+                http.admin_socket.display()
             )
         }
         _ if requires_client_cert => certificate_note.to_owned(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_config::{Finding, Settings};
 use quorate_core::definition::Query;
-use quorate_run::runner::{Environment, lister};
+use quorate_run::runner::{Environment, SecretVariables, lister};
 use quorate_source::inventory::{InstanceList, Selection, ServiceIndex};
 
 use super::env;
@@ -26,6 +26,7 @@ async fn poll_all(mut settings: Settings) -> Result<Vec<Finding>, Box<dyn std::e
     let environment = Environment {
         agent_env: env::all(),
         agent_secrets: settings.metadata.env_names.agent_secrets.clone(),
+        secret_variables: SecretVariables::new(&env::all(), settings.metadata.env_names.all()),
         run_env: settings.runs.env.clone(),
         resolver: Arc::new(RunTemplateRenderer::new(env::utf8_vars(), clients)),
     };

@@ -24,7 +24,6 @@ pub mod start_problem;
 pub mod state_relay;
 pub mod stored_id;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +33,6 @@ use quorate_agent::Agent;
 use quorate_agent::driver::Seeds;
 use quorate_agent::settings::Mode;
 use quorate_base::runtime;
-use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::Work;
@@ -112,13 +110,7 @@ pub fn run(
         quorate_config::load(files, &overrides, &environment.env, &environment.hostname, &environment.cwd)
             .map_err(LaunchError::Configuration)?;
     // This re-executes the binary, so it must happen before any thread starts or any file is opened.
-    let mut secret_names: BTreeSet<String> = settings
-        .metadata
-        .env_names
-        .agent_secrets
-        .union(&settings.metadata.env_names.run_secrets)
-        .cloned()
-        .collect_set();
+    let mut secret_names = settings.metadata.env_names.all();
     secret_names.extend(service_manager::VARIABLES.map(str::to_owned));
     let reexec_result = env::reexec_without_secrets(&secret_names);
     quorate_agent::fail_stop::install_panic_hook();

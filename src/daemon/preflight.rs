@@ -256,7 +256,7 @@ fn check_api_address(settings: &Settings) -> Result<(), StartProblem> {
     })
 }
 
-/// Checks that the API can listen on the administrator socket in the data directory, if access control is enabled.
+/// Checks that the API can listen on the administrator socket in the data directory. Only access control needs it.
 fn check_admin_socket(settings: &Settings) -> Result<(), StartProblem> {
     if settings.api.access.is_none() {
         return Ok(());

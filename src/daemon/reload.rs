@@ -97,6 +97,7 @@ impl ConfigReloader {
             blocks: settings.blocks.clone(),
             inventories: settings.sources.inventories.clone(),
             terraform: settings.terraform.clone(),
+            secret_variables: settings.metadata.env_names.all(),
             commit: Box::new(PendingReload { settings, started: self.started.clone(), objects: self.objects.clone() }),
         })
     }

@@ -34,7 +34,7 @@ pub(super) fn for_api(settings: &quorate_config::Settings) -> quorate_api::Setti
         tls: settings.api.tls.clone(),
         limits: settings.api.limits,
         audit: None,
-        admin_socket: settings.api.access.is_some().then(|| settings.data_dir.join(quorate_config::ADMIN_SOCKET)),
+        admin_socket: settings.data_dir.join(quorate_config::ADMIN_SOCKET),
         insecure: settings.api.insecure,
         trusted_users: settings.api.trusted_users,
         service_name: registration.map_or_else(String::new, |it| it.service_name.clone()),
@@ -138,6 +138,7 @@ pub(super) fn for_agent(
             consul_backend,
             environment: RunEnvironment {
                 inherited: env::all().into_iter().filter(|(name, _)| !is_service_manager_variable(name)).collect(),
+                secret_variables: settings.metadata.env_names.all(),
                 agent_secrets: settings.metadata.env_names.agent_secrets,
                 run_env: settings.runs.env,
                 secrets: Arc::new(secrets),

@@ -41,6 +41,7 @@ enum Job {
     Probe(Ticket),
     RaiseGeneration(Generation),
     AddressBook(Vec<(MemberId, SocketAddr)>),
+    JoinAddresses(Vec<String>),
     /// Another component failed to write this many bytes because the disk is full.
     CheckSpace(usize),
 }
@@ -67,6 +68,11 @@ impl Store {
     /// Stores the addresses of the other agents, as a hint for the next start.
     pub fn save_address_book(&self, peers: Vec<(MemberId, SocketAddr)>) {
         self.send(Job::AddressBook(peers));
+    }
+
+    /// Stores the `join` and `contacts` with which this agent has joined.
+    pub fn save_join_addresses(&self, addresses: Vec<String>) {
+        self.send(Job::JoinAddresses(addresses));
     }
 
     /// Reports that another component failed to write this many bytes. The disk is considered full until they fit.
@@ -108,6 +114,10 @@ pub fn start(
                         store.raise_generation(*generation).map(|()| vec![Command::GenerationPersisted(*generation)])
                     }
                     Job::AddressBook(peers) => store.put_address_book(peers).map(|()| Vec::new()),
+                    Job::JoinAddresses(addresses) => {
+                        store.record_join_addresses(addresses);
+                        Ok(Vec::new())
+                    }
                     Job::CheckSpace(bytes) => store.check_free_space(*bytes).map(|()| Vec::new()),
                 };
                 match result {

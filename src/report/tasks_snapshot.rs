@@ -13,7 +13,7 @@ use quorate_core::records::plans::PlanView;
 use quorate_core::registry::{self, DefinitionDiff};
 use quorate_core::task::report::{RunProgress, TaskReport};
 use quorate_core::task::{RunId, TaskList, TaskName};
-use quorate_core::workspace::SearchWarnings;
+use quorate_core::workspace::WorkspaceWarnings;
 use quorate_proto::MemberId;
 
 /// The tasks as the leader sees them (empty on a follower).
@@ -40,7 +40,7 @@ pub struct TasksSnapshot {
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Why tasks that started without a Terraform state may have one elsewhere.
-    pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    pub workspace_warnings: Arc<BTreeMap<TaskName, WorkspaceWarnings>>,
     /// The holds of deleted or renamed tasks whose last state is missing from their backend.
     pub removed_task_holds: BTreeMap<TaskName, Vec<Hold>>,
     /// The revision of each task that has one.

@@ -80,6 +80,7 @@ pub use self::acceptance::AcceptError;
 use self::attempt::Attempt;
 pub use self::authority::RunAuthority;
 pub use self::existing_files::restrict_existing_files;
+pub use self::inherited_secrets::SecretVariables;
 pub use self::inventory::lister;
 pub use self::processes::Processes;
 pub use self::progress::ProgressTable;

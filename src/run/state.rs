@@ -28,9 +28,9 @@ use quorate_core::records::{RUN, Values, applied};
 use quorate_core::state::holds::{HoldCause, Replacement};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
-    ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
+    ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Contents, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
     StateAuthError, StateCall, StateCredentials, StateDecision, StateIndex, StateRequest, StateResponse,
-    StateService as _, StateSummary, Token, content_key, decide, index_key, required_content_key, summary,
+    StateService as _, StateSummary, Token, content_key, decide, index_key, required_content_keys, summary,
 };
 use quorate_core::task::{RunId, TaskName};
 use quorate_peer::at_rest::UnreadableValue;
@@ -275,16 +275,12 @@ impl<R: Registers> StateHandler<R> {
         state_index: StateIndex,
         leadership: &Leadership,
     ) -> Result<StateDecision, StateResponse> {
-        let mut content = match required_content_key(&call, &state_index) {
-            Some(key) => self.read(&call.task, &key).await?,
-            None => None,
+        let keys = required_content_keys(&call, &state_index);
+        let contents = Contents {
+            requested: self.read_content(&call, keys.requested, leadership).await?,
+            // An operator may be replacing a damaged version.
+            replaced: self.read_content(&call, keys.replaced, leadership).await.unwrap_or_default(),
         };
-        // A reader receives the manifest and requests the parts itself.
-        if let Some(manifest) = content.as_deref().and_then(Manifest::decode)
-            && !matches!(call.request, StateRequest::Get { .. })
-        {
-            content = Some(parts::download(&self.parts(leadership), manifest).await?);
-        }
         let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| decode_fence(&value));
         let mut records = Values::new();
         if call.request.content().is_some() || matches!(call.request, StateRequest::Restore { .. } | StateRequest::Show)
@@ -295,11 +291,30 @@ impl<R: Registers> StateHandler<R> {
             }
         }
         let last_applied = state_index.left_by(applied::last_success(&call.task, &records));
-        let is_large =
-            [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
+        let is_large = [call.request.content(), contents.requested.as_deref(), contents.replaced.as_deref()]
+            .into_iter()
+            .flatten()
+            .any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();
-        let work = move || decide(call, state_index, content, fence, last_applied, &leadership, now_ms());
+        let work = move || decide(call, state_index, contents, fence, last_applied, &leadership, now_ms());
         Ok(if is_large { runtime::spawn_blocking(work).await } else { work() })
+    }
+
+    /// Reads the stored version with this key. A reader receives a manifest, and requests the parts itself.
+    async fn read_content(
+        &self,
+        call: &StateCall,
+        key: Option<String>,
+        leadership: &Leadership,
+    ) -> Result<Option<Vec<u8>>, StateResponse> {
+        let Some(key) = key else { return Ok(None) };
+        let content = self.read(&call.task, &key).await?;
+        match content.as_deref().and_then(Manifest::decode) {
+            Some(manifest) if !matches!(call.request, StateRequest::Get { .. }) => {
+                parts::download(&self.parts(leadership), manifest).await.map(Some)
+            }
+            _ => Ok(content),
+        }
     }
 
     async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {

@@ -1,8 +1,8 @@
 //! Records when a data directory first joined its cluster, which distinguishes a replacement machine from a restarted
-//! spare.
+//! spare, and with which configured addresses it last joined.
 //!
-//! The time is stored in a separate file, because earlier releases reject a database with an unknown record. A
-//! directory without that file is treated as old, which only delays a voter change.
+//! Both are separate files, because earlier releases reject a database with an unknown record. A directory without the
+//! time is treated as old, which only delays a voter change. Without the addresses, they count as unedited.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -14,6 +14,8 @@ use tracing::warn;
 
 /// The file inside the data directory: milliseconds since 1970.
 pub(super) const FILE: &str = "quorate.joined";
+/// The file with `join` and `contacts` as they were written, one address per line.
+pub(super) const ADDRESSES_FILE: &str = "quorate.seeds";
 
 /// Stores the time at which the directory joined.
 pub(super) fn record(file: &Path, unix_ms: i64) {
@@ -27,6 +29,19 @@ pub(super) fn record(file: &Path, unix_ms: i64) {
             "failed to store the join time: after a restart, this agent is treated as a spare"
         );
     }
+}
+
+/// Stores the configured addresses with which the directory joined.
+pub(super) fn record_addresses(file: &Path, addresses: &[String]) {
+    let text: String = addresses.iter().flat_map(|address| [address, "\n"]).collect();
+    if let Err(error) = quorate_base::atomic_file::write(file, text.as_bytes(), 0o600) {
+        warn!(%error, file = %file.display(), "failed to store the join addresses");
+    }
+}
+
+/// Returns the stored addresses, if there are any.
+pub(super) fn addresses(file: &Path) -> Option<Vec<String>> {
+    Some(fs::read_to_string(file).ok()?.lines().map(str::to_owned).collect())
 }
 
 /// Returns how long ago the directory joined. Setting the clock far back does not make the directory look new.

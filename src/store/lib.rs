@@ -87,6 +87,8 @@ pub struct StartupState {
     pub is_new: bool,
     /// Members known before the restart, to be tried as seeds.
     pub peers: Vec<(MemberId, SocketAddr)>,
+    /// The `join` and `contacts` with which the agent last joined, if they were stored.
+    pub join_addresses: Option<Vec<String>>,
     /// The number of referenced blobs that are damaged or missing, and must be fetched from other agents.
     pub damaged_blobs: usize,
 }
@@ -179,7 +181,8 @@ impl Store {
         store.put(batch, 1).map_err(|e| OpenError::Write { path, source: e })?;
         durable.commits = store.commits;
         durable.time_since_join = joined::age(&data_dir.join(joined::FILE), unix_ms);
-        Ok((store, StartupState { durable, generation, is_new, peers, damaged_blobs }))
+        let join_addresses = joined::addresses(&data_dir.join(joined::ADDRESSES_FILE));
+        Ok((store, StartupState { durable, generation, is_new, peers, join_addresses, damaged_blobs }))
     }
 
     /// Checks whether [`Self::open`] would accept this directory, without creating or changing anything.
@@ -258,6 +261,11 @@ impl Store {
     /// Records the wall-clock time at which this directory joined its cluster.
     pub fn record_join(&self, unix_ms: i64) {
         joined::record(&self.path.with_file_name(joined::FILE), unix_ms);
+    }
+
+    /// Records the `join` and `contacts` with which this directory joined or rejoined its cluster.
+    pub fn record_join_addresses(&self, addresses: &[String]) {
+        joined::record_addresses(&self.path.with_file_name(joined::ADDRESSES_FILE), addresses);
     }
 
     /// Returns the generation, which increases with every restart.

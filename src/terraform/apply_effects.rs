@@ -22,6 +22,27 @@ const INCONSISTENT_RESULT: &str = "Provider produced inconsistent result after a
 /// How Terraform before 0.15 reports a provider crash.
 const CONNECTION_LOST: &str = "rpc error: code = Unavailable";
 
+/// How Go programs, and proxies in front of a device, report a request that got no response. In lowercase.
+const NO_RESPONSE_ERRORS: [&str; 15] = [
+    ": eof",
+    "unexpected eof",
+    "connection reset",
+    "broken pipe",
+    "i/o timeout",
+    "timeout exceeded",
+    "timeout awaiting",
+    "timed out",
+    "deadline exceeded",
+    "context canceled",
+    "connection lost",
+    "goaway",
+    "gateway timeout",
+    "gateway time-out",
+    "bad gateway",
+];
+/// The errors with which such a request fails before anything is sent.
+const NOT_SENT_ERRORS: [&str; 3] = ["dial tcp", "dial udp", "dial unix"];
+
 /// Terraform's error when it cannot save the state to the backend.
 pub const PERSIST_ERROR: &str = "Failed to persist state to backend";
 /// The error that precedes [`PERSIST_ERROR`], also if Terraform cannot write the state to a file either.
@@ -61,6 +82,10 @@ pub struct ApplyEffects {
     creating: BTreeSet<String>,
     /// The resources for which a provider returned no result. `None` is an error without a resource.
     without_result: BTreeSet<Option<String>>,
+    /// The resources whose creation or destruction completed.
+    settled: BTreeSet<String>,
+    /// The resources whose request to the device got no response.
+    unanswered: BTreeSet<String>,
     /// How often each action completed, by its address and its triggering resource.
     completed_actions: BTreeMap<(String, Option<String>), usize>,
     reports: ApplyReports,
@@ -99,7 +124,9 @@ impl ApplyEffects {
             }
             Event::ApplyComplete { hook } if hook.creates() => {
                 self.creating.remove(&hook.resource.addr);
+                self.settled.insert(hook.resource.addr);
             }
+            Event::ApplyComplete { hook } if hook.action == "delete" => drop(self.settled.insert(hook.resource.addr)),
             Event::ActionComplete { hook } => {
                 let resource = hook.lifecycle.map(|trigger| trigger.resource.addr);
                 *self.completed_actions.entry((hook.action.addr, resource)).or_default() += 1;
@@ -107,7 +134,12 @@ impl ApplyEffects {
             Event::Diagnostic { diagnostic } if diagnostic.leaves_no_result() => {
                 self.without_result.insert(diagnostic.address);
             }
-            Event::Diagnostic { diagnostic } => self.has_save_error |= is_save_error(&diagnostic.summary),
+            Event::Diagnostic { diagnostic } => {
+                self.has_save_error |= is_save_error(&diagnostic.summary);
+                if diagnostic.has_no_response() {
+                    self.unanswered.extend(diagnostic.address);
+                }
+            }
             Event::ApplyComplete { .. } | Event::ChangeSummary { .. } | Event::ActionStart | Event::Other => {}
         }
     }
@@ -181,6 +213,16 @@ impl ApplyEffects {
             }
         }
         lost.into_iter().map(String::as_str).collect()
+    }
+
+    /// Returns the resources that the apply created or destroyed.
+    pub fn settled_resources(&self) -> impl Iterator<Item = &String> {
+        self.settled.iter()
+    }
+
+    /// Returns the resources whose creation failed without a response, so that the device may have them.
+    pub fn unanswered_creations(&self) -> impl Iterator<Item = &String> {
+        self.unanswered.intersection(&self.creating)
     }
 
     /// Returns what became of the planned actions. Omits those that the next plan contains if they are still needed.
@@ -304,6 +346,12 @@ struct Diagnostic {
 }
 
 impl Diagnostic {
+    fn has_no_response(&self) -> bool {
+        let text = format!(": {}: {}", self.summary, self.detail).to_lowercase();
+        let has_any = |errors: &[&str]| errors.iter().any(|error| text.contains(error));
+        has_any(&NO_RESPONSE_ERRORS) && !has_any(&NOT_SENT_ERRORS)
+    }
+
     fn leaves_no_result(&self) -> bool {
         let detail = self.detail.to_lowercase();
         let is_absent = |noun| detail.contains(&format!("root {noun} was present, but now absent"));
@@ -433,5 +481,28 @@ mod tests {
         assert_eq!(effects.action_results(&planned, false), expected);
         effects.handle_gap();
         assert_eq!(effects.action_results(&planned, false).incomplete, [&planned[2], &planned[3]]);
+    }
+
+    #[test]
+    fn a_creation_is_unanswered_only_if_its_request_may_have_arrived() {
+        for (action, error, is_unanswered) in [
+            ("create", r#"Put "http://lb/pool": EOF"#, true),
+            ("create", "read tcp 10.0.0.2:4000->10.0.0.1:443: read: connection reset by peer", true),
+            ("create", "context deadline exceeded (Client.Timeout exceeded while awaiting headers)", true),
+            ("create", "504 Gateway Time-out", true),
+            ("create", "dial tcp 10.0.0.1:443: i/o timeout", false),
+            ("create", "400: invalid value for idle_timeout", false),
+            ("update", r#"Put "http://lb/pool": EOF"#, false),
+        ] {
+            let mut effects = ApplyEffects::default();
+            for event in [
+                serde_json::json!({"type": "apply_start", "hook": {"action": action, "resource": {"addr": "a.b"}}}),
+                serde_json::json!({"type": "diagnostic", "diagnostic": {"summary": error, "address": "a.b"}}),
+            ] {
+                effects.handle_event(event.to_string().as_bytes());
+            }
+            assert_eq!(effects.unanswered_creations().count(), usize::from(is_unanswered), "{action}: {error}");
+            assert!(!effects.may_have_lost_changes(ApplyEnd::Exited(Some(1))), "{error}");
+        }
     }
 }

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::directory::{Directory, DirectoryError};
 use super::hcl::{Body, DEPTH_MAX, Expr, quoted};
-use super::sensitive::declarations;
+use super::sensitive::declared_outputs;
 use super::{Binary, initialized};
 
 /// The generated file.
@@ -61,7 +61,7 @@ pub fn export(dir: &Path, data_dir: Option<&str>, task: &str, binary: &Binary) -
     // If the declarations cannot be read, all outputs are treated as secret.
     let declared = initialized::module_files(dir, data_dir, task)
         .ok()
-        .and_then(|files| declarations("output", &files))
+        .and_then(|files| declared_outputs(&files))
         .unwrap_or_default();
     Directory::open(dir)?.replace(FILE, file(task, &declared, binary).to_text().as_bytes()).map(drop)
 }
@@ -137,9 +137,9 @@ mod tests {
             ("a.tf", "output \"a\" { value = 1 }\noutput \"b\" {\n value = 1\n sensitive = false\n}\n"),
             ("override.tf.json", r#"{"output": [{"a": {"sensitive": true}}, {"c": {"value": 1}}]}"#),
         ];
-        let found = declarations("output", &files.map(|(name, text)| (name.into(), text.into())));
+        let found = declared_outputs(&files.map(|(name, text)| (name.into(), text.into())));
         assert_eq!(json!(found), json!({"a": true, "b": false, "c": false}));
-        assert_eq!(declarations("output", &[("a.tf".into(), "output {".into())]), None);
+        assert_eq!(declared_outputs(&[("a.tf".into(), "output {".into())]), None);
     }
 
     #[test]

@@ -32,6 +32,7 @@ use std::time::Duration;
 use quorate_core::definition::address::redact_credentials;
 use quorate_core::task::report::TERMINATED;
 use quorate_core::workspace::actions::PendingAction;
+use quorate_core::workspace::checks::CheckResults;
 
 use self::step_output::StepOutput;
 use super::Binary;
@@ -179,6 +180,8 @@ struct StepResults {
     stale_reason: Option<String>,
     /// The result of a drift check.
     drift: Option<Drift>,
+    /// The checks of a plan that is the run's last step.
+    checks: Option<CheckResults>,
     /// Whether the run ended with the error of `init`.
     has_init_failed: bool,
 }
@@ -289,6 +292,12 @@ impl Run {
     /// Returns the detected drift, if any.
     pub fn drift(&self) -> Option<&Drift> {
         self.results.drift.as_ref()
+    }
+
+    /// Returns the results of the `check` blocks after a drift check, or a reviewed plan without changes. After an apply,
+    /// the state has them.
+    pub fn planned_checks(&self) -> Option<&CheckResults> {
+        self.results.checks.as_ref()
     }
 
     /// Makes the run finish after initialization and validation, as for a disabled task.
@@ -461,6 +470,7 @@ impl Run {
             StepKind::Validate if has_exit_code => self.handle_validation(exit, &output),
             StepKind::SavePlan if ok && matches!(self.purpose, RunPurpose::Drift(_)) => Stage::Step(StepKind::ShowPlan),
             StepKind::ShowPlan if ok && let RunPurpose::Drift(inputs) = self.purpose => {
+                self.results.checks = CheckResults::parse(stdout);
                 let result = drift::find(&stdout_text, inputs).map(|drift| self.results.drift = drift);
                 Stage::Finished(
                     result.map_err(|error| self.for_display(&format!("cannot read the plan as JSON: {error}"))),
@@ -475,11 +485,11 @@ impl Run {
             {
                 let has_changes = exit == Exit::Code(2);
                 self.set_plan(&stdout_text, has_changes);
-                if has_changes && self.purpose != RunPurpose::SavePlan {
-                    Stage::Step(StepKind::ShowPlan)
-                } else {
-                    Stage::Finished(Ok(()))
-                }
+                self.stage_after_saved_plan(has_changes, &stdout_text)
+            }
+            StepKind::ShowPlan if ok && self.plan().is_some_and(|plan| !plan.has_changes) => {
+                self.results.checks = CheckResults::parse(stdout);
+                Stage::Finished(Ok(()))
             }
             StepKind::ShowPlan if ok => Stage::Review,
             StepKind::ShowPlan if has_exit_code && self.purpose == RunPurpose::ReviewSavedPlan => {
@@ -505,6 +515,18 @@ impl Run {
                 Stage::Finished(Err(self.failure_message(kind, exit, &output)))
             }
         };
+    }
+
+    fn stage_after_saved_plan(&mut self, has_changes: bool, text: &str) -> Stage {
+        if self.purpose == RunPurpose::SavePlan {
+            Stage::Finished(Ok(()))
+        } else if has_changes || text.contains(", in check \"") {
+            Stage::Step(StepKind::ShowPlan)
+        } else {
+            // Terraform warns about each check that does not pass.
+            self.results.checks = Some(CheckResults::default());
+            Stage::Finished(Ok(()))
+        }
     }
 
     /// Plans again after Terraform rejected an earlier run's plan.

@@ -224,7 +224,8 @@ pub fn credential(
 ) -> Credential {
     let required = template_lookups(&template.1).unwrap_or_default();
     if required.is_empty() || !required.iter().all(|lookup| matches!(lookup, Lookup::File(_))) {
-        return rendered.into();
+        // `$(cat FILE)` keeps the carriage return of a Windows line.
+        return if syntax(rendered) { rendered } else { rendered.trim_matches(['\r', '\n']) }.into();
     }
     let (name, definition, env) = (template.0.to_string(), template.1.clone(), env.clone());
     let read = move || {
@@ -247,7 +248,7 @@ fn read_non_empty(path: &str) -> Result<Value, String> {
 /// Drops the blank lines that tools such as Vault Agent leave around a rendered secret.
 fn read_without_blank_lines(path: &str) -> Result<Value, String> {
     let contents = read_non_empty(path)?;
-    let lines = contents.as_str().unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
+    let lines = contents.as_str().unwrap_or_default().split(['\r', '\n']).filter(|line| !line.trim().is_empty());
     Ok(Value::String(lines.collect::<Vec<_>>().join("\n")))
 }
 

@@ -8,8 +8,7 @@ use test_support::{Agent, ApiSite, Site, stdout, until};
 
 const AGENT_USER: u32 = 64_101;
 const OTHER_USER: u32 = 64_102;
-const TASK: &str =
-    r#"task { name = "t" command = ["sh", "-c", "printf run-%s output >&2; exit 1"] policy { retries = 0 } }"#;
+const TASK: &str = r#"task { name = "t" command = ["sh", "-c", "printf run-%s output >&2; exit 1", "planted"] policy { retries = 0 } }"#;
 
 /// Runs a program as this user, who may still reach the binary and the test's files.
 fn launcher(uid: u32) -> Vec<String> {
@@ -46,7 +45,11 @@ fn other_local_users_may_only_read_through_any_agent() {
         }
         for path in [status, "/v1/runs", "/v1/tasks/t", "/v1/attention", "/status/cluster", "/metrics", "/livez"] {
             let (code, body) = call(OTHER_USER, agent, "GET", path);
-            assert!(code == 200 && !body.contains("run-output"), "{path} through {}: {code} {body}", agent.id);
+            assert!(
+                code == 200 && !body.contains("run-output") && !body.contains("planted"),
+                "{path} through {}: {code} {body}",
+                agent.id
+            );
         }
         for (method, path) in
             [("POST", "/v1/tasks/t/run"), ("POST", "/v1/cluster/reload"), ("GET", "/v1/cluster/state/t")]
@@ -70,6 +73,18 @@ fn a_follower_limits_its_own_clients_and_the_leaders_access_block_still_applies(
     assert_eq!(call(0, &site[1], "POST", "/v1/tasks/t/run").0, 401, "root is anonymous to the leader");
     assert_eq!(call(OTHER_USER, &site[1], "POST", "/v1/cluster/reload").0, 403);
     assert_eq!(call(OTHER_USER, &site[2], "POST", "/v1/cluster/reload").0, 200);
+}
+
+#[test]
+fn an_agent_that_is_nobody_in_a_user_namespace_trusts_only_its_admin_socket() {
+    let mut site = ApiSite::new(1, TASK);
+    site[0].launcher = ["unshare", "--map-user=65534", "--map-group=65534"].map(str::to_owned).into();
+    site.bootstrap();
+    let socket = format!("unix://{}", site[0].data().join("admin.sock").display());
+    let (code, body) = call(OTHER_USER, &site[0], "POST", "/v1/tasks/t/run");
+    assert!(code == 403 && body.contains(&socket) && !body.contains("sudo"), "{code} {body}");
+    let run = || Command::new(env!("CARGO_BIN_EXE_quorate")).args(["task", "run", "-http-addr", &socket, "t"]).output();
+    until("the socket accepts the request", || run().unwrap().status.success());
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn access_control_is_off_without_an_access_block() {
     assert_eq!(site.call(0, "GET", "/v1/status", None).0, 200);
     assert_eq!(site.call(0, "GET", "/v1/status", Some("whatever")).0, 200, "nobody looks at tokens");
     assert_eq!(site.call(0, "POST", "/v1/tasks/web-1/run", None).0, 202);
-    assert!(!site[0].dir.join("data/admin.sock").exists());
+    assert!(site[0].dir.join("data/admin.sock").exists());
     let refused = site.quorate(0, None, &["token", "create", "-role", "admin"]);
     assert!(stderr(&refused).contains("access control is off: add an `access` block"), "{}", stderr(&refused));
     site[0].wait_log("other local users may read");

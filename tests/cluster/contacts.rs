@@ -1,4 +1,5 @@
-//! `contacts`: an agent joins through members that are not seeds, and bootstraps no second cluster.
+//! `contacts`: an agent joins through members that are not seeds, and bootstraps no second cluster. A removed agent
+//! follows its edited seeds.
 
 use std::time::Duration;
 
@@ -42,5 +43,29 @@ fn a_restore_bootstraps_although_the_contacts_are_gone() {
         start(&mut site, number, gone, &["-paused"]);
     }
     site.wait_leader(0, &[0, 1, 2]);
+    site.end();
+}
+
+#[test]
+fn a_removed_agent_returns_only_if_its_edited_seeds_name_a_member() {
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+    site.bootstrap();
+    let stray = site.add_as("a0", "a0");
+    site.start(stray);
+    site.wait_leader(stray, &[0, 1, 2, stray]);
+    assert!(site[stray].stop().success());
+    site.wait_leader(0, &[0, 1, 2]);
+    test_support::until("it is removed", || site.command(0, &["force-leave", "-auto-approve", "a0"]).status.success());
+
+    (site.join, site.shape.expect) = (vec![site[stray].gossip.to_string()], 1);
+    site.configure(stray);
+    site[stray].start();
+    assert!(!site[stray].wait_end().success());
+    assert!(site[stray].log().contains("list no member of that cluster"));
+    site.wait_leader(0, &[0, 1, 2]);
+
+    site.join = vec![site[1].gossip.to_string()];
+    site.start(stray);
+    site.wait_leader(stray, &[0, 1, 2, stray]);
     site.end();
 }

@@ -60,8 +60,7 @@ fn an_uploaded_module_is_updated_in_place_and_the_next_leader_rolls_it_back() {
         "{created:?}"
     );
     let planned: Value = serde_json::from_str(&deploy(&net, "-json", "two", "green").out).unwrap();
-    let changes =
-        json!([{"name": "variables.group", "from": "\"blue\"", "to": "\"green\""}, {"name": "module/main.tf"}]);
+    let changes = json!([{"name": "module/main.tf"}, {"name": "variables.group"}]);
     assert_eq!((&planned["changes"], &planned["deployed"]), (&changes, &json!(false)));
     assert_eq!(deploy(&net, "-auto-approve", "${var.missing}", "red").code, 11);
     assert_eq!(net.record(), "one blue 1\n", "neither a plan nor an invalid module is applied");
@@ -85,7 +84,7 @@ fn an_uploaded_module_is_updated_in_place_and_the_next_leader_rolls_it_back() {
     assert_eq!(net.record(), "one blue 1\ntwo green 1\none blue 1\n");
     assert!(net.site[1].dir.join("tasks/sent/main.tf").exists(), "each leader uses its own directory");
     let history = net.ok("task history sent");
-    assert!(history.contains("rollback") && history.contains("variables.group: \"green\" -> \"blue\""), "{history}");
+    assert!(history.contains("rollback") && history.contains("variables.group\n"), "{history}");
     assert!(![history, changed.out, net.ok("task history -json sent")].concat().contains("hunter22"));
 
     assert_eq!(deploy(&net, "-auto-approve", "three", "failing").code, 11);

@@ -21,6 +21,8 @@ enum Fault {
     NotListed,
     /// The device creates the object, and the provider dies before the response.
     Crash,
+    /// The device creates the object, and closes the connection without a response.
+    Dropped,
     /// The device creates nothing, and responds with an error.
     Rejected,
 }
@@ -41,6 +43,7 @@ fn serve(fault: Fault, dir: PathBuf) -> SocketAddr {
                 kill_providers(&dir);
                 return Ok(());
             }
+            Some(Fault::Dropped) => return Ok(()),
             None => (200, if is_creation { rule } else { json!([rule]) }),
         };
         let response = Response::new(status, body.to_string());
@@ -117,5 +120,24 @@ fn an_error_from_the_device_is_not_a_lost_apply() {
     let net = started(Fault::Rejected, &options("hold"));
     assert_eq!(net.wait(0, "in-sync", "success")["holds"], Value::Null);
     assert_eq!(net.read("objects"), "1");
+    net.site.end();
+}
+
+#[test]
+fn a_creation_without_a_response_is_a_warning_only_if_no_retry_settles_it() {
+    let net = started(Fault::Dropped, &options("hold"));
+    assert_eq!(net.wait(0, "in-sync", "success")["holds"], Value::Null);
+    net.site.end();
+
+    let mut net = started(Fault::Dropped, &options("hold").replace('}', "retries = 0 retry_later = false }"));
+    test_support::until("the run fails", || net.run(0, "runs").contains("failure"));
+    net.site[0].kill();
+    net.write_module("");
+    net.site.start(0);
+    net.site.wait_leader(0, &[0]);
+    net.run(0, "task deploy -auto-approve net");
+    let warning = net.wait(0, "in-sync", "success")["holds"][0].take();
+    assert!(warning["reason"] == "lost-apply" && warning["held"] == false, "{warning}");
+    assert!(net.run(0, "task show net").contains("consul_prepared_query.rule"));
     net.site.end();
 }

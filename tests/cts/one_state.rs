@@ -162,6 +162,31 @@ fn one_task_moves_into_a_running_cluster_once_the_token_may_lock_its_state() {
     until("the cluster removes what CTS created", || device(&sandbox).is_empty());
 }
 
+/// Deploys a task whose search for a state is denied. Returns the error on one line.
+fn denied(sandbox: &CtsSandbox, task: &str, flag: &str) -> String {
+    fs::write(sandbox.path().join("denied.hcl"), task).unwrap();
+    let output = cli(sandbox, &format!("task deploy {flag} -task-file denied.hcl"));
+    assert!(!output.status.success(), "{output:?}");
+    stderr(&output).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_denied_search_stops_the_task_until_the_permission_is_granted() {
+    let (consul, token) = consul_with_acls();
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.more = format!("token = {token}");
+    write_module(&sandbox, "first");
+    set_rules(&consul, WATCH);
+    let edge = task("edge", "it", &format!("policy {{ retries = 0 retry_later_base = \"1s\" }}\n{SERVICES}"));
+    let (_agent, api) = (sandbox.serve(&cluster(&edge)), ApiClient::local(sandbox.port));
+    until("the status names the permission", || problems(&api, "state-search-denied").len() == 1);
+    assert_eq!(device(&sandbox), "");
+    set_rules(&consul, &format!("{WATCH} {STATE}"));
+    until("a retry applies the task", || device(&sandbox) == "api-1");
+    assert_eq!(problems(&api, "state-search-denied"), [] as [Value; 0]);
+}
+
 #[test]
 fn a_plan_does_not_hide_a_denied_backend_from_the_first_apply() {
     const OWN_PATH: &str = r#"key_prefix "network/" { policy = "write" }"#;
@@ -177,10 +202,11 @@ fn a_plan_does_not_hide_a_denied_backend_from_the_first_apply() {
 
     sandbox.driver.clear();
     set_rules(&consul, &format!("{WATCH} {STATE}"));
-    let (_agent, api) = (sandbox.serve(&cluster("")), ApiClient::local(sandbox.port));
-    deployed(&sandbox, &watching("edge", "api"));
-    let [problem] = &problems(&api, "state-search-denied")[..] else { panic!("not one problem") };
-    assert!(problem["text"].to_string().contains("network/state"), "{problem}");
+    let _agent = sandbox.serve(&cluster(""));
+    for _ in 0..2 {
+        let error = denied(&sandbox, &watching("edge", "api"), "-auto-approve");
+        assert!(error.contains("network/state"), "{error}");
+    }
 }
 
 #[test]
@@ -205,11 +231,8 @@ fn a_token_without_kv_access_stops_only_the_task_with_a_recorded_state() {
     let warning = agent.get("cluster/tasks")["tasks"][0]["holds"][0].take();
     assert!(warning["reason"] == "state-not-found" && warning["text"].to_string().contains(permission), "{warning}");
 
-    deployed(&sandbox, &watching("first", "db"));
-    let [problem] = &problems(&api, "state-search-denied")[..] else { panic!("not one problem") };
-    assert!(problem["subject"]["kind"] == "cluster" && problem["text"].to_string().contains(permission), "{problem}");
-    assert!(stdout(&cli(&sandbox, "status")).contains("quorate state dismiss first"));
-    assert!(agent.get("cluster/tasks?task=first")["tasks"][0]["holds"].is_null());
+    let error = denied(&sandbox, &watching("first", "db"), "-inspect");
+    assert!(error.contains(permission) && error.contains("quorate state dismiss first"), "{error}");
     succeeds(&sandbox, "state dismiss first");
     deployed(&sandbox, &watching("later", "db"));
     assert_eq!(problems(&api, "state-search-denied"), [] as [Value; 0]);

@@ -40,3 +40,13 @@ fn recover_from_quorum_loss_with_one_surviving_agent() {
     assert!(printed.contains("may be missing"), "{printed}");
     restore(procedure, machines, 2);
 }
+
+#[test]
+fn undo_an_operator_error() {
+    let (mut procedure, mut machines) = (Procedure::read("recovery.md", "Undo an operator error"), Machines::found());
+    machines.shell(1, "quorate snapshot save /var/backups/edge.snap; quorate task delete edge");
+    let printed = procedure.run(&mut machines, &[1]);
+    assert!(printed.contains("the cluster is paused") && printed.contains("edge: no changes"), "{printed}");
+    procedure.run(&mut machines, &[1]);
+    machines.end(1);
+}

@@ -1,7 +1,6 @@
 //! Alerts, dashboard, chart and job refer only to things that exist.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use hcl_edit::structure::Body;
 use regex::Regex;
@@ -163,31 +162,6 @@ fn the_nomad_job_is_valid_hcl_with_the_required_agent_settings() {
     assert_eq!(update.body.get_attribute("max_parallel").unwrap().value.as_number().unwrap().as_u64(), Some(1));
     let check = group.body.get_blocks("service").next().unwrap().body.get_blocks("check").next().unwrap();
     assert_eq!(string(&check.body, "path"), "/readyz");
-    // The configuration in its template, as an agent would read it with values in place.
-    let start = source.find("<<-EOT\n").unwrap() + "<<-EOT\n".len();
-    let end = start + source[start..].find("EOT\n").unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let key = dir.path().join("key");
-    std::fs::write(&key, Command::new(env!("CARGO_BIN_EXE_quorate")).arg("keygen").output().unwrap().stdout).unwrap();
-    let home = dir.path().to_str().unwrap();
-    let config = source[start..end]
-        .replace("{{ env \"node.unique.name\" }}", "edge-1")
-        .replace("{{ env \"NOMAD_ADDR_http\" }}", "127.0.0.1:0")
-        .replace("{{ env \"NOMAD_ADDR_gossip\" }}", "127.0.0.1:0")
-        .replace(
-            "${jsonencode(formatlist(\"%s:8559\", local.machines))}",
-            "[\"edge-1:8559\", \"edge-2:8559\", \"edge-3:8559\"]",
-        )
-        .replace("${length(local.machines)}", "3")
-        .replace("${local.gossip_key}", key.to_str().unwrap())
-        .replace("/var/lib/quorate", home);
-    assert!(!config.contains("${") && !config.contains("{{"), "a value without a stand-in: {config}");
-    let file = dir.path().join("quorate.hcl");
-    std::fs::write(&file, config).unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["config", "check", "-config-file"])
-        .arg(&file)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
+    assert_eq!(string(&check.body, "protocol"), "https", "`config init` enables TLS");
+    assert!(source.contains(r#"["start", "-config-dir", "/etc/quorate"]"#) && !task.body.has_blocks("template"));
 }

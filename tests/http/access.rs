@@ -330,7 +330,7 @@ fn a_leaderless_agent_serves_stale_reads_only_to_authorized_callers() {
 
 #[test]
 fn callers_are_unrestricted_without_access_control() {
-    assert!(ScopedRoles::unrestricted().can_see_all());
+    assert!(ScopedRoles::unrestricted().has_for_all_tasks(Role::Operate));
     let agent = ApiServer::leading();
     let who = get(&agent, "/v1/tokens/self", &bearer(UNKNOWN_TOKEN));
     assert_eq!((who.status, who.json()["access"].clone()), (200, json!(false)));

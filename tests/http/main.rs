@@ -264,7 +264,7 @@ fn settings(addr: SocketAddr, follower_requests: FollowerRequests) -> Settings {
         allowed_hosts: vec!["allowed.example".to_owned()],
         follower_requests,
         tls: None,
-        admin_socket: None,
+        admin_socket: std::env::temp_dir().join(format!("quorate-{}.sock", uuid::Uuid::new_v4())),
         insecure: false,
         trusted_users: quorate::api::TrustedUsers::RootAndSelf,
         // All clients of these tests have one address.

@@ -130,6 +130,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             events,
             activity,
             source: format!("./{name}"),
+            arguments: Vec::new(),
             providers: vec!["local".to_owned()],
             next_run: None,
             next_retry: None,

@@ -8,13 +8,14 @@ variable "code" {}
 output "zone" { value = "inherited-word-1" }
 resource "terraform_data" "x" {
   for_each = toset(["inherited-word"])
-  provisioner "local-exec" { command = "echo db=$DB_PASSWORD url=$DB_URL state=$TF_HTTP_PASSWORD flag=$USE_TOKEN; exit ${var.code}" }
+  provisioner "local-exec" { command = "echo db=$DB_PASSWORD url=$DB_URL state=$TF_HTTP_PASSWORD flag=$USE_TOKEN login=$FW_LOGIN; exit ${var.code}" }
 }
 "#;
 const TASKS: &str = r#"
 id = "a1"
 http_addr = "127.0.0.1:0"
 task { name = "fails" module = "./m" variables = { code = 1 } policy { retries = 0 } }
+task { name = "other" command = ["true"] enabled = false run_env { set = { LOGIN = env("FW_LOGIN") } } }
 task { name = "exports" module = "./m" variables = { code = 0 } outputs = true }
 task { name = "waits" module = "./m" variables = { code = 0 } approval = "always" }
 task {
@@ -34,6 +35,7 @@ fn inherited_secrets_are_redacted_in_logs_and_errors_but_not_in_outputs_or_plans
     let env = [
         ("DB_PASSWORD", "planted-password"),
         ("DB_URL", "postgres://app:planted-in-url@db/app"),
+        ("FW_LOGIN", "planted-for-another-task"),
         ("USE_TOKEN", "true"),
         ("SORT_KEY", "inherited-word"),
     ];

@@ -125,6 +125,8 @@ pub(super) struct EventLoop {
     members: Vec<MemberInput>,
     /// The addresses of the other agents, as they were last stored.
     address_book: Vec<(MemberId, SocketAddr)>,
+    /// The registry version that was last searched for secret variables.
+    scanned_registry: Option<u64>,
 }
 
 fn time() -> Time {
@@ -170,6 +172,7 @@ impl EventLoop {
             plans: watch::Sender::default(),
             members: Vec::new(),
             address_book: Vec::new(),
+            scanned_registry: None,
         };
         // The API may serve requests before the loop runs, and an empty list of health checks would report ready.
         this.publish();
@@ -306,6 +309,9 @@ impl EventLoop {
                 }
                 if let Event::Fatal { text } = event {
                     return Some(ExitReason::Failed(text));
+                }
+                if event == Event::JoinAddressesAccepted {
+                    self.peer.store.save_join_addresses(self.peer.join_addresses.clone());
                 }
                 if self.publisher.observe(&event) {
                     self.publish();
@@ -497,6 +503,7 @@ impl EventLoop {
                 warn!(setting, "configuration change needs a restart of the agent");
             }
             tools.set_settings(terraform);
+            self.execution.runner.environment.secret_variables.add(config.secret_variables);
             self.sources.reload(&config.inventories, coordinator.new_queries());
             let blocks = coordinator.rollout_blocks().digests();
             self.publisher.config =
@@ -586,6 +593,10 @@ impl EventLoop {
             Output::Reply(id, reply) => drop(self.pending_calls.remove(&id).map(|caller| caller.send(reply))),
             Output::Run(start) => {
                 let (runner, run) = (self.execution.runner.clone(), start.run);
+                let registry = self.coordinator.registry();
+                if self.scanned_registry.replace(registry.version()) != self.scanned_registry {
+                    runner.environment.secret_variables.add_tasks(registry);
+                }
                 let rejection = self.execution.delegated_run_conflict(&start.run_name).map(RunEnd::not_started);
                 self.spawn(async move {
                     if let Err(reason) = runner.accept(&start).await {

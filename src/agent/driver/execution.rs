@@ -115,6 +115,10 @@ impl Execution {
             environment: Environment {
                 agent_env: settings.runs.environment.inherited.clone(),
                 agent_secrets: settings.runs.environment.agent_secrets.clone(),
+                secret_variables: quorate_run::runner::SecretVariables::new(
+                    &settings.runs.environment.inherited,
+                    settings.runs.environment.secret_variables.clone(),
+                ),
                 run_env: settings.runs.environment.run_env.clone(),
                 resolver: settings.runs.environment.secrets.clone(),
             },

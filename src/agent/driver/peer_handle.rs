@@ -55,6 +55,8 @@ pub(super) struct PeerHandle {
     pub(super) lease: watch::Sender<Option<Lease>>,
     /// The address on which gossip listens.
     pub(super) bound_addr: SocketAddr,
+    /// The configured `join` and `contacts`.
+    pub(super) join_addresses: Vec<String>,
 }
 
 /// The output channels of the cluster components.
@@ -273,6 +275,9 @@ fn start_core(
         Cluster::new(settings.cluster.clone(), opened.durable, identity, rng_seeds.boot, rules, rng_seeds.core, now);
     cluster.handle_routes(routes, now);
     cluster.handle_address_book(opened.peers, now);
+    if settings.network.is_some() {
+        cluster.handle_stored_join_addresses(opened.join_addresses.as_deref(), now);
+    }
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
     let (death_notification_tx, death_notification_rx) = watch::channel(DeathNotification::default());
     let (keyring_tx, keyring_rx) = watch::channel(None);
@@ -324,6 +329,7 @@ fn start_core(
         views,
         lease: watch::Sender::new(None),
         bound_addr,
+        join_addresses: settings.cluster.join_addresses(),
     };
     let channels = PeerChannels {
         peer_events,

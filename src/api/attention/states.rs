@@ -42,7 +42,7 @@ pub(super) fn removed_task_problems(tasks: &ClusterTasksBody) -> impl Iterator<I
     })
 }
 
-/// Reports the tasks that started without a state although one may exist in Consul.
+/// Reports the tasks that found no state although one may exist in Consul.
 pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let mut problems = Vec::new();
     for task in &tasks.tasks {
@@ -55,9 +55,9 @@ pub(super) fn search_problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let (names, permissions): (Vec<&str>, Vec<&str>) = denied.unzip();
     if let Some(first) = tasks.tasks.iter().find(|task| task.missing_state_permission.is_some()) {
         let text = format!(
-            "the Consul token is missing {}, so these tasks started without any Terraform state that CTS or a single \
-             agent left there: {}. {IMPORT_PERMISSIONS}. If a task has already stored a state, replace it with \
-             `quorate state push -force TASK FILE` instead. If there is no state to import, dismiss this warning, which also covers later tasks",
+            "the Consul token is missing {}, so these tasks cannot look for a Terraform state that CTS or a single \
+             agent left there: {}. Unless they have stored a state, they do not run until you grant it. \
+             {IMPORT_PERMISSIONS}. If there is no state to import, dismiss this warning, which also covers later tasks",
             format_names(&Vec::from_iter(permissions.into_iter().collect_set())),
             format_names(&names)
         );

@@ -82,6 +82,7 @@ fn warning_problem(task: &ClusterTaskBody, kind: WarningKind, text: &str) -> Opt
         }
         WarningKind::Target => task.enabled.then(|| problem(AttentionKind::UnreachableTarget)),
         WarningKind::KilledListener => task.enabled.then(|| problem(AttentionKind::KilledListener)),
+        WarningKind::FailedCheck => task.enabled.then(|| problem(AttentionKind::FailedCheck)),
         WarningKind::Definition => task.enabled.then(|| problem(AttentionKind::Definition)),
         // Its subject is the state, so `states` reports it.
         WarningKind::UnimportedState => None,

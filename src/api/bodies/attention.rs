@@ -79,6 +79,7 @@ api_enum! {
         Held = "held",
         KeyConflict = "key-conflict",
         KilledListener = "killed-listener",
+        FailedCheck = "failed-check",
         Marked = "marked",
         MissingVote = "missing-vote",
         ModuleNotStored = "module-not-stored",

@@ -166,7 +166,7 @@ pub struct DeploymentBody {
 pub struct DefinitionChange {
     /// A key such as `variables.group`, a file such as `module/main.tf`, or a module or provider with another version.
     pub name: String,
-    /// The previous value, if set. Secrets are redacted. For a long value, only the changed parts are shown.
+    /// The previous value, if set, as the `read` role sees it. A changed variable or argument has none. For a long value, only the changed parts are shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     /// The new value, if set.

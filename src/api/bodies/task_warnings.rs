@@ -13,6 +13,8 @@ pub enum WarningKind {
     KilledListener,
     /// Consul has a state that the task did not import.
     UnimportedState,
+    /// A `check` block of the module fails.
+    FailedCheck,
     /// The definition has a mistake.
     Definition,
 }
@@ -58,6 +60,10 @@ pub(super) struct WarningFields {
     /// Warnings about the task's targets whose `check` fails on every agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     target_warnings: Vec<String>,
+    /// Warnings about the module's `check` blocks that failed in the latest apply or drift check. Their messages require
+    /// the operate role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    check_warnings: Vec<String>,
     /// Mistakes in the definition that let runs succeed with the wrong target or the wrong instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     definition_warnings: Vec<String>,
@@ -71,6 +77,7 @@ impl From<TaskWarnings> for WarningFields {
             stall_warning: texts(WarningKind::Stall).next(),
             unimported_state_warning: texts(WarningKind::UnimportedState).next(),
             target_warnings: texts(WarningKind::Target).collect(),
+            check_warnings: texts(WarningKind::FailedCheck).collect(),
             definition_warnings: texts(WarningKind::Definition).collect(),
         }
     }
@@ -83,6 +90,7 @@ impl From<WarningFields> for TaskWarnings {
             .with(WarningKind::Stall, fields.stall_warning)
             .with(WarningKind::UnimportedState, fields.unimported_state_warning)
             .with(WarningKind::Target, fields.target_warnings)
+            .with(WarningKind::FailedCheck, fields.check_warnings)
             .with(WarningKind::Definition, fields.definition_warnings)
     }
 }

@@ -93,9 +93,9 @@ pub(crate) fn authorize(
     Err(AccessDenied::Forbidden(format!("this request requires {permission}{identity_hint}; {identity} has {roles}")))
 }
 
-/// Returns the tasks that a caller may see, with run output redacted unless the caller may read it.
+/// Returns the tasks that a caller may see, each as [`visible_task`] returns it.
 pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<'a, TasksSnapshot> {
-    if roles.can_see_all() {
+    if roles.has_for_all_tasks(Role::Admin) {
         return Cow::Borrowed(tasks);
     }
     let is_visible = |task: &str| roles.allows_task(Role::Read, task);
@@ -106,20 +106,26 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
             diffs.iter().filter(|(task, _)| is_visible(task)).map(|(t, diff)| (t.clone(), *diff)).collect_map(),
         )
     });
+    let mut workspace_warnings = BTreeMap::clone(&tasks.workspace_warnings);
+    for (_, warnings) in workspace_warnings.iter_mut().filter(|(task, _)| !roles.allows_task(Role::Operate, task)) {
+        warnings.failed_checks.replace_messages(REDACTED_OUTPUT);
+    }
     Cow::Owned(TasksSnapshot {
         is_leader: tasks.is_leader,
         tasks: tasks.tasks.filter_map(|task| is_visible(&task.name).then(|| redact(task))),
         specs: tasks.specs.filter_map(|spec| is_visible(&spec.name).then(|| spec.clone())),
         differences: differences.filter(|(_, diffs): &(_, BTreeMap<_, _>)| !diffs.is_empty()).collect_map(),
         // A source's status lists the queries of all tasks.
-        sources: if roles.allows(&RequiredPermission::new(Role::Read, Scope::Global)) {
+        sources: if roles.has_for_all_tasks(Role::Operate) {
+            tasks.sources.clone()
+        } else if roles.allows(&RequiredPermission::new(Role::Read, Scope::Global)) {
             tasks.sources.iter().map(|(id, report)| (id.clone(), without_error_details(report))).collect_map()
         } else {
             [].into()
         },
         unlisted_runs: tasks.unlisted_runs.clone(),
         // These three are read only for the tasks above.
-        search_warnings: tasks.search_warnings.clone(),
+        workspace_warnings: Arc::new(workspace_warnings),
         progress: tasks.progress.clone(),
         revisions: tasks.revisions.clone(),
         pause: tasks.pause.clone(),
@@ -168,13 +174,19 @@ fn without_error_details(report: &SourceReport) -> SourceReport {
     report
 }
 
-/// Returns a task's report, with run output redacted unless the caller may read it.
+/// Returns a task's report as the caller may see it. Run output requires `operate`, and a command's arguments `admin`.
 pub(super) fn visible_task(task: &Arc<TaskReport>, roles: &ScopedRoles) -> Arc<TaskReport> {
-    if roles.allows_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
+    let mut visible = task.clone();
+    if !task.arguments.is_empty() && !roles.allows_task(Role::Admin, &task.name) {
+        Arc::make_mut(&mut visible).arguments.clear();
+    }
+    if !roles.allows_task(Role::Operate, &task.name) {
+        remove_outputs(Arc::make_mut(&mut visible));
+    }
+    visible
 }
 
-fn without_outputs(task: &TaskReport) -> TaskReport {
-    let mut task = task.clone();
+fn remove_outputs(task: &mut TaskReport) {
     for event in &mut task.events {
         if let Some(error) = &mut event.error {
             REDACTED_OUTPUT.clone_into(error);
@@ -194,7 +206,6 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
     if let Some(detected_drift) = task.drift.as_mut().and_then(|drift| drift.detected.as_mut()) {
         detected_drift.resources = detected_drift.resources.as_deref().map(without_addresses);
     }
-    task
 }
 
 /// Removes resource addresses. Their keys come from task inputs, which require the operate role.

@@ -10,6 +10,7 @@ use quorate_core::registry::RuntimeChange;
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{Activity, RunEvent, TaskReport};
 use quorate_core::task::sync::OutOfSync;
+use quorate_core::workspace::checks::FailedChecks;
 use quorate_report::error_summary;
 
 use super::time::{rfc3339, rfc3339_nanos};
@@ -85,7 +86,8 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
     let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == ActivityState::Running);
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
     let directory = stored_task.and_then(|task| task.record.directory.clone());
-    let search_warnings = tasks.search_warnings.get(&task.name);
+    let workspace_warnings = tasks.workspace_warnings.get(&task.name);
+    let failed_checks = if is_command { None } else { workspace_warnings.map(|it| &it.failed_checks) };
     ClusterTaskBody {
         name: task.name.to_string(),
         status: task.status.into(),
@@ -101,10 +103,14 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         warnings: TaskWarnings::default()
             .with(WarningKind::Stall, task.run.as_ref().and_then(|run| Some(stall_warning(task, run.stalled_after?))))
             .with(WarningKind::KilledListener, quorate_core::attempt::killed_listener_warning(&task.killed_listeners))
-            .with(WarningKind::UnimportedState, search_warnings.and_then(|it| it.unimported_message(&task.name))),
+            .with(
+                WarningKind::UnimportedState,
+                workspace_warnings.and_then(|it| it.search.unimported_message(&task.name)),
+            )
+            .with(WarningKind::FailedCheck, failed_checks.into_iter().flat_map(FailedChecks::warnings)),
         per_service: PerServiceBody::new(task),
-        missing_state_permission: search_warnings.and_then(|it| it.missing_permission.clone()),
-        source: task.source.clone(),
+        missing_state_permission: workspace_warnings.and_then(|it| it.search.missing_permission.clone()),
+        source: task.source_with_arguments(),
         providers: task.providers.clone(),
         timeout: task.timeout.map(duration::show),
         grace: duration::show(task.grace),

@@ -210,7 +210,7 @@ async fn deployment_response(
             Some(from) if !deployment.is_new() && !deployment.outcome.is_stored() => from.number,
             _ => new_revision.number,
         },
-        changes: history::changes(context, old_revision.as_ref(), new_revision).await,
+        changes: history::changes(context.handle, old_revision.as_ref(), new_revision),
         changes_present: plan.as_ref().map(|plan| plan.changes_present),
         plan: plan.as_ref().map(|plan| plan.text.clone()),
         deployed: deployment.outcome.is_stored(),

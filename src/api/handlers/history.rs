@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{Handle, Message};
-use quorate_base::runtime;
+use quorate_agent::handle::Handle;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::Role;
 use quorate_core::registry::{RevisionOutcome, TaskRevision};
-use quorate_terraform::sensitive::{hide_variables, packed_variables};
 use serde_json::Value;
 
 use super::call::{Call, LeaderContext};
@@ -50,7 +48,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
             by: revision.author.clone(),
             at: rfc3339_of_seconds(revision.created_at),
             cause: revision.cause.as_str().to_owned(),
-            changes: changes(context, previous, revision).await,
+            changes: changes(context.handle, previous, revision),
             error: revision.last_rejection().map(|rejection| rejection.reason.clone()),
             message: revision.message.clone(),
             commit: revision.commit.clone(),
@@ -61,38 +59,11 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
     Ok(json(StatusCode::OK, &TaskHistory { request_id: call.id(), task: name.to_string(), revisions }))
 }
 
-/// Returns the differences between two revisions, with values as they appear in the API's task object. A variable that
-/// is sensitive in either revision, or in the current one, is hidden in both, because it may have kept its value.
-pub(super) async fn changes(
-    context: &LeaderContext<'_>,
-    from: Option<&Arc<TaskRevision>>,
-    to: &Arc<TaskRevision>,
-) -> Vec<DefinitionChange> {
+/// Returns the differences between two revisions as a reader sees them, whoever asks: they end up in pipeline logs.
+pub(super) fn changes(handle: &Handle, from: Option<&Arc<TaskRevision>>, to: &TaskRevision) -> Vec<DefinitionChange> {
     let Some(from) = from else { return Vec::new() };
-    let mut objects = [from, to].map(|revision| tasks::visible_object(context, &revision.spec));
-    let current = context.tasks.revisions.get(&to.spec.name).and_then(|task| task.current());
-    let other = current.filter(|current| ![from.number, to.number].contains(&current.number));
-    for revision in [from, to].into_iter().chain(other) {
-        // Modules are read only while there is a value to hide.
-        if objects[0]["variables"] != objects[1]["variables"] {
-            let sensitive = sensitive_variables(context.handle, revision).await;
-            for object in &mut objects {
-                hide_variables(object, |name| sensitive.as_ref().is_none_or(|sensitive| sensitive.contains(name)));
-            }
-        }
-    }
-    describe_changes(&to.changes_from(from), &objects[0], &objects[1])
-}
-
-/// Returns the variables that a revision's task or module declares sensitive, or `None` if the module cannot be read.
-async fn sensitive_variables(handle: &Handle, revision: &Arc<TaskRevision>) -> Option<BTreeSet<String>> {
-    let mut names = revision.spec.run.sensitive.clone();
-    if revision.spec.module().is_some() {
-        let mut content = handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await.ok()?;
-        let archive = content.packages.remove(revision.spec.name.as_str())?;
-        names.extend(runtime::spawn_blocking(move || packed_variables(&archive)).await?);
-    }
-    Some(names)
+    let [old, new] = [&from.spec, &to.spec].map(|spec| tasks::reader_object(handle, spec));
+    describe_changes(&to.changes_from(from), &old, &new)
 }
 
 /// Describes the changes. `names` lists every difference, including files and keys missing from the objects.

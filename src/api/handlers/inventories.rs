@@ -6,6 +6,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use percent_encoding::percent_decode_str;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::access::Role;
 use quorate_core::definition::{Instance, InventoryQuery, Query, Selector};
 use quorate_source::inventory::{Inventory, Listing, closest_match};
 use serde_json::{Map, Value, json};
@@ -64,8 +65,11 @@ pub(super) fn unmatched_names(task: &str, context: &LeaderContext<'_>) -> Vec<Un
         let Some(Listing { list, received_at: Some(_), .. }) = listing else { continue };
         let known_names: BTreeSet<&str> = list.instances.iter().map(|it| it.name.as_str()).collect_set();
         for name in names.into_iter().filter(|name| !known_names.contains(name.as_str())) {
-            let nearest =
-                if context.roles.can_see_all() { closest_match(&name, known_names.iter().copied()) } else { None };
+            let nearest = if context.roles.has_for_all_tasks(Role::Operate) {
+                closest_match(&name, known_names.iter().copied())
+            } else {
+                None
+            };
             unmatched.push(UnmatchedNameBody {
                 inventory: inventory.clone(),
                 name,

@@ -5,6 +5,7 @@ use quorate_agent::handle::{ApiResponse, TasksSnapshot};
 use quorate_cluster::collections::Sort as _;
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::coordinator;
+use quorate_core::extensible::Unencoded;
 use quorate_core::hold::HoldChange;
 use quorate_core::state::{StateCall, StateCaller, StateRequest, StateResponse, StateService};
 use quorate_core::task::TaskName;
@@ -44,7 +45,7 @@ pub(crate) fn history(_: &Call<'_>) -> ApiResult<StateRequest> {
 pub(crate) fn restore(call: &Call<'_>) -> ApiResult<StateRequest> {
     let version = version(call)?
         .ok_or_else(|| ApiError::invalid("the version parameter is missing: restore?version=N (see history)"))?;
-    Ok(StateRequest::Restore { version })
+    Ok(StateRequest::Restore { version, force: Unencoded(force(call)?) })
 }
 
 pub(crate) fn dismiss(call: &Call<'_>) -> ApiResult<StateRequest> {
@@ -101,9 +102,10 @@ async fn dismiss_on_leader(
     to_api_response(call, response)
 }
 
-/// Rejects a name that has no task, no state and no hold. States and holds outlive their task.
+/// Rejects a name that has no task, no state and no hold. States and holds outlive their task, and a denied search
+/// can stop the deployment that would have created it.
 async fn check_exists(context: &LeaderContext<'_>, service: &dyn StateService, task: &TaskName) -> ApiResult<()> {
-    if context.tasks.specs.contains(task) {
+    if context.tasks.specs.contains(task) || context.tasks.workspace_warnings.contains_key(task) {
         return Ok(());
     }
     let response = service
@@ -288,7 +290,11 @@ mod tests {
                 ok("fw", StateRequest::Push { content: b"x".to_vec(), force: true }),
             ),
             ("GET", "/v1/cluster/state/fw/history", ok("fw", StateRequest::Show)),
-            ("POST", "/v1/cluster/state/fw/restore?version=2", ok("fw", StateRequest::Restore { version: 2 })),
+            (
+                "POST",
+                "/v1/cluster/state/fw/restore?version=2",
+                ok("fw", StateRequest::Restore { version: 2, force: Unencoded(false) }),
+            ),
             ("POST", "/v1/cluster/state/fw/dismiss", ok("fw", StateRequest::DismissUnsaved)),
             ("POST", "/v1/cluster/state/fw/restore", Err(400)),
             ("GET", "/v1/cluster/state/fw?version=x", Err(400)),

@@ -200,6 +200,10 @@ fn event_body(task: &TaskReport, event: &RunEvent) -> Event {
         end_time: rfc3339_nanos(event.end_time),
         task_name: task.name.to_string(),
         error: event.error.clone().map(|message| Message { message }),
-        config: EventConfig { providers: task.providers.clone(), services: Vec::new(), source: task.source.clone() },
+        config: EventConfig {
+            providers: task.providers.clone(),
+            services: Vec::new(),
+            source: task.source_with_arguments(),
+        },
     }
 }

@@ -1,11 +1,11 @@
 //! `POST /v1/tasks`, and `GET` and `DELETE` of task definitions.
 
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{ApiResponse, Plan, Request, RunMode, TaskToCheck};
+use quorate_agent::handle::{ApiResponse, Handle, Plan, Request, RunMode, TaskToCheck};
 use quorate_base::runtime;
 use quorate_core::access::{RequiredPermission, Role, Scope};
 use quorate_core::definition::TaskSpec;
-use quorate_terraform::sensitive::hide_variables;
+use quorate_terraform::sensitive::hide_values;
 use serde_json::Value;
 
 use super::call::{Call, LeaderContext};
@@ -30,12 +30,19 @@ pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, hcl, run: None, warnings: Vec::new() }))
 }
 
-/// Returns a task's object as the caller may see it. Only the `admin` role gets the values of variables.
-pub(super) fn visible_object(context: &LeaderContext<'_>, spec: &TaskSpec) -> Value {
-    let mut object = context.handle.task_objects.to_json(spec);
-    if !context.roles.allows_task(Role::Admin, &spec.name) {
-        hide_variables(&mut object, |_| true);
+/// Returns a task's object as the caller may see it.
+fn visible_object(context: &LeaderContext<'_>, spec: &TaskSpec) -> Value {
+    if context.roles.allows_task(Role::Admin, &spec.name) {
+        context.handle.task_objects.to_json(spec)
+    } else {
+        reader_object(context.handle, spec)
     }
+}
+
+/// Returns a task's object without the values of its variables and the arguments of its command.
+pub(super) fn reader_object(handle: &Handle, spec: &TaskSpec) -> Value {
+    let mut object = handle.task_objects.to_json(spec);
+    hide_values(&mut object);
     object
 }
 

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use actix_web::http::header::AUTHORIZATION;
 use quorate_agent::handle::{ApiRequest, Caller, Handle};
-use quorate_core::access::{Identity, Locked, Secret, TokenError, TokenIdentity, UnknownToken};
+use quorate_core::access::{Identity, Locked, Secret, TokenError, TokenIdentity, UNKNOWN_UID, UnknownToken};
 
 use super::caller::is_local_administrator;
 use super::forward;
@@ -84,7 +84,16 @@ pub(crate) async fn check_request(
 fn authorize_caller(context: &ApiContext, operation: &Operation, caller: &mut Caller) -> Result<(), AccessDenied> {
     let (identity, roles) = context.handle.authorizer.admit(caller)?;
     caller.identity = identity;
-    authorize(caller, &roles, &operation.required_permission())
+    let permission = operation.required_permission();
+    authorize(caller, &roles, &permission).map_err(|denial| match (&caller.identity, &context.admin_socket) {
+        // This may be root already, so `sudo` would not help.
+        (Identity::Socket { uid: UNKNOWN_UID, .. }, Some(socket)) => AccessDenied::Forbidden(format!(
+            "this request requires {permission}, but the kernel does not tell the agent which user sent it. Root and \
+             the agent's user have full access with -http-addr unix://{}",
+            socket.display()
+        )),
+        _ => denial,
+    })
 }
 
 /// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers

@@ -114,6 +114,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         }),
         next: None,
         source: String::new(),
+        arguments: Vec::new(),
         providers: Vec::new(),
         next_run: facts.contains("scheduled").then_some(now),
         next_retry: None,

@@ -32,7 +32,7 @@ export function showDialog(title, ...content) {
 }
 
 /** Sends a write request after confirmation. Returns the response, or `null` if the user declined or the request failed. */
-export async function confirmAndSend({ title, text, button, method, path, body, done }) {
+export async function confirmAndSend({ title, text, button, method, path, body, done, onConflict }) {
   if (!await confirmDialog(title, text, button)) return null;
   showError("");
   try {
@@ -40,6 +40,7 @@ export async function confirmAndSend({ title, text, button, method, path, body, 
     announce(done);
     return response;
   } catch (error) {
+    if (onConflict && error.status === 409) return onConflict(error.message);
     showError(error.message);
     return null;
   }

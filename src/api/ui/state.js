@@ -166,11 +166,16 @@ export function stateSection(task, context, render) {
     render();
   }
 
-  const restore = (version) => confirmAndSend({
-    title: `Restore version ${version} of ${task}?`,
-    text: "This version will be copied to a new current version, which the next run plans against. Existing resources are not changed.",
-    button: "Restore version", method: "POST", path: `${path}/restore?version=${version}`, done: `Restored version ${version} of ${task}`,
-  }).then((response) => { if (response) context.refresh(); });
+  async function restore(version) {
+    const title = `Restore version ${version} of ${task}?`;
+    const request = { title, method: "POST", path: `${path}/restore?version=${version}`, done: `Restored version ${version} of ${task}` };
+    const response = await confirmAndSend({
+      ...request, button: "Restore version",
+      text: "This version will be copied to a new current version, which the next run plans against. Existing resources are not changed.",
+      onConflict: (text) => confirmAndSend({ ...request, text, button: "Force restore", path: `${request.path}&force=true` }),
+    });
+    if (response) context.refresh();
+  }
 
   function orphaned(found) {
     if (!found) return "";

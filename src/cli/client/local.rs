@@ -56,12 +56,13 @@ pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
     denied_path.map_or(Ok(None), Err)
 }
 
-/// Returns the resolver for the default address if this host's agent has an admin socket, even while it is stopped.
+/// Returns the resolver for the default address if this host's agent has an admin socket or uses access control, even
+/// while it is stopped.
 pub(super) fn trusted_loopback() -> Option<TrustedLoopback> {
     let configured = configured_socket();
-    let is_enabled = configured.is_enabled.unwrap_or_else(|| Path::new(SERVICE_DIR).exists());
+    let has_access_control = configured.has_access_control.unwrap_or_else(|| Path::new(SERVICE_DIR).exists());
     let admin_sockets = socket_paths(configured);
-    (is_enabled || admin_sockets.iter().any(|path| path.exists())).then_some(TrustedLoopback { admin_sockets })
+    (has_access_control || admin_sockets.iter().any(|path| path.exists())).then_some(TrustedLoopback { admin_sockets })
 }
 
 /// Lists the default locations first, so that a configuration error does not hide a running agent.

@@ -53,6 +53,7 @@ fn label(problem: &ProblemBody) -> &'static str {
             | Kind::Definition
             | Kind::KeyConflict
             | Kind::KilledListener
+            | Kind::FailedCheck
             | Kind::ModuleNotStored
             | Kind::NoLeader
             | Kind::NotApplied

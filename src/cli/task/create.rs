@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_api::bodies::ErrorCode;
 use quorate_api::endpoints::CREATE_TASK;
 use quorate_config::{TaskFile, task_file};
-use quorate_terraform::sensitive::hide_variables;
+use quorate_terraform::sensitive::hide_values;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -83,7 +83,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let response = client.send(CREATE_TASK.with("run", "inspect"), &request).map_err(plan_failure)?;
     let inspection: InspectResponse = client.deserialize(&response).map_err(plan_failure)?;
     let mut payload = request.clone();
-    hide_variables(&mut payload["task"], |_| true);
+    hide_values(&mut payload["task"]);
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
         clean(&inspection.request_id),

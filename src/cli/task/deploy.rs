@@ -2,6 +2,7 @@
 
 mod directory;
 mod git;
+mod ignored;
 mod missing;
 mod upload;
 
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_api::bodies::{DeployRequest, DeploymentBody};
 
-use self::upload::PackedTask;
+pub(super) use self::upload::PackedTask;
 use super::super::exit::Exit;
 use super::super::output::Failure;
 use super::create::read_task_file;
@@ -70,7 +71,7 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
         .and_then(|task| PackedTask::pack(&task, std::slice::from_ref(&task), &mut git::Checkouts::default()));
     let task = task.map_err(|failure| flags.report_failure(failure))?;
     task.list_files(flags)?;
-    change_task(flags, Change::Deploy, &task.spec.name, &task.request, task.upload_warning.as_deref())
+    change_task(flags, Change::Deploy, &task.spec.name, &task.request, Some(&task))
 }
 
 pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {

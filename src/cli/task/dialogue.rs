@@ -129,8 +129,8 @@ pub(super) struct ChangeWorkflow<'a> {
     pub(super) flags: &'a Flags,
     pub(super) change: Change,
     pub(super) task: &'a str,
-    /// The result of [`warnings::files_not_uploaded`].
-    pub(super) upload_warning: Option<&'a str>,
+    /// The task that is sent from this machine, if any.
+    pub(super) upload: Option<&'a deploy::PackedTask>,
 }
 
 /// Runs a command that changes one task.
@@ -139,10 +139,10 @@ pub(super) fn change_task(
     change: Change,
     task: &str,
     request: &DeployRequest,
-    upload_warning: Option<&str>,
+    upload: Option<&deploy::PackedTask>,
 ) -> Result<(), Failure> {
     let client = &Client::without_timeout(&flags.address)?;
-    let workflow = ChangeWorkflow { client, flags, change, task, upload_warning };
+    let workflow = ChangeWorkflow { client, flags, change, task, upload };
     let Some(report) = workflow.run(request)? else { return Ok(()) };
     if flags.json {
         print_stdout(&pretty(&report.json))?;
@@ -204,7 +204,8 @@ impl ChangeWorkflow<'_> {
         if report.outcome != ChangeOutcome::Unknown {
             return report;
         }
-        during_run(self.task, || recovery::recover_outcome(self)).unwrap_or(report)
+        during_run(self.task, || recovery::recover_outcome(self))
+            .map_or(report, |found| self.without_ignored_lines(found))
     }
 
     /// Prints a report's plan and revision diff. The warnings come last, so that they are next to the prompt.
@@ -216,7 +217,11 @@ impl ChangeWorkflow<'_> {
 
     /// Prints the warnings of a report that this command has not printed yet.
     pub(super) fn print_warnings(&self, report: &Report) {
-        warnings::print_after_plan(self.task, self.upload_warning, &report.json);
+        warnings::print_after_plan(
+            self.task,
+            self.upload.and_then(|task| task.upload_warning.as_deref()),
+            &report.json,
+        );
     }
 
     fn print_plan(&self, report: &Report) -> Result<(), Failure> {
@@ -344,7 +349,14 @@ impl ChangeWorkflow<'_> {
                 json["error"]["code"] = json!(code);
             }
         }
-        Report { outcome, json }
+        self.without_ignored_lines(Report { outcome, json })
+    }
+
+    fn without_ignored_lines(&self, mut report: Report) -> Report {
+        if let Some(task) = self.upload {
+            task.ignored_files.hide_lines(&mut report.json);
+        }
+        report
     }
 }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::Identity;
+use quorate_proto::MemberId;
 use quorate_proto::message::{Body, Message};
 
 use super::own_address::{Arrivals, Routes, supports_family};
@@ -55,6 +56,12 @@ impl Membership {
         let own_seeds = &self.own_address.routes.own_seeds;
         let replace = |addr: &SocketAddr| if own_seeds.contains(addr) { self.advertised() } else { *addr };
         seeds.iter().map(|(name, addrs)| (name.clone(), addrs.iter().map(replace).collect())).collect_map()
+    }
+
+    /// Whether a configured address leads to the member that advertises `addr`.
+    pub fn is_at_seed(&self, id: &MemberId, addr: SocketAddr) -> bool {
+        let seeds = &self.maintenance.join_addresses;
+        seeds.is_seed(addr) || seeds.has_responded(id)
     }
 
     /// Returns the address of the sender of a control message that came from `from`.

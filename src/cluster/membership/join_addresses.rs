@@ -48,6 +48,11 @@ impl JoinAddresses {
         self.seeds.contains(&addr)
     }
 
+    /// Whether this member has sent a packet from a seed's address.
+    pub(super) fn has_responded(&self, id: &MemberId) -> bool {
+        self.seed_members.values().any(|member| member == id)
+    }
+
     /// Records that a packet of member `id` came from `from`.
     pub(super) fn handle_response(&mut self, from: SocketAddr, id: &MemberId) {
         if self.seeds.contains(&from) && self.seed_members.get(&from) != Some(id) {

@@ -198,9 +198,9 @@ impl ScopedRoles {
         self.all_roles().any(|scoped_role| scoped_role.role >= role && scoped_role.tasks.includes(task))
     }
 
-    /// Whether the caller may see unfiltered responses.
-    pub fn can_see_all(&self) -> bool {
-        self.all_roles().any(|scoped_role| scoped_role.role >= Role::Operate && scoped_role.tasks == TaskSelector::All)
+    /// Whether the caller has at least this role without a task pattern.
+    pub fn has_for_all_tasks(&self, role: Role) -> bool {
+        self.all_roles().any(|scoped_role| scoped_role.role >= role && scoped_role.tasks == TaskSelector::All)
     }
 }
 
@@ -263,7 +263,9 @@ mod tests {
         assert!(task(Role::Operate, "web-1") && task(Role::Read, "db") && !task(Role::Operate, "db"));
         assert!(!mixed.allows(&RequiredPermission::new(Role::Operate, Scope::Global)));
         assert!(mixed.allows(&RequiredPermission::new(Role::Read, Scope::Global)));
-        assert!(!mixed.can_see_all() && roles(&[(Role::Operate, &[])]).can_see_all());
+        assert!(
+            !mixed.has_for_all_tasks(Role::Operate) && roles(&[(Role::Operate, &[])]).has_for_all_tasks(Role::Operate)
+        );
         assert!(mixed.allows_task(Role::Operate, "web-1") && !mixed.allows_task(Role::Operate, "db"));
     }
 

@@ -2,7 +2,7 @@
 
 use super::SavedPlan;
 use crate::definition::Fingerprint;
-use crate::plan::{Strictness, TerraformPlan};
+use crate::plan::{PlanEffect, Strictness, TerraformPlan};
 use crate::records::plans::{OUTDATED_FINGERPRINT, PlanRecord};
 use crate::revision::DeploymentRunKind;
 use crate::task::{Outcome, StartAttempt};
@@ -89,17 +89,19 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Evaluates a plan from its text and the number of resources it destroys. `has_unexplained_changes` means that the
+    /// Evaluates a plan from its text and its effect. `has_unexplained_changes` means that the
     /// revision's first plan in this location has changes that its inputs do not explain.
     pub fn evaluate(
         start: &StartAttempt,
         deployment: Option<DeploymentRunKind>,
         text: &str,
-        destroy_count: u64,
+        effect: PlanEffect,
         has_unexplained_changes: bool,
     ) -> Self {
         match deployment {
-            _ if has_unexplained_changes || start.spec.run.review.approval.is_required(destroy_count) => {
+            _ if let PlanEffect::Changes { destroy_count } = effect
+                && (has_unexplained_changes || start.spec.run.review.approval.is_required(destroy_count)) =>
+            {
                 Self::NeedsApproval
             }
             Some(DeploymentRunKind::Apply(preview))

@@ -209,7 +209,7 @@ impl State {
             deleted: self.registry.deleted_task_names(),
             pause: self.term.pause.current().cloned(),
             plans: self.term.plans.clone(),
-            search_warnings: self.term.search_warnings.clone(),
+            workspace_warnings: self.term.workspace_warnings.clone(),
             removed_task_holds: self.removed_task_holds(),
             revisions: self.registry.stored_tasks().clone(),
             executors: self.tasks.view().executors(),

@@ -20,13 +20,16 @@ use crate::cluster::settings::LeadershipMode;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::records::{self, WORKSPACE};
+use crate::resource_changes::ResourcesToCheck;
 use crate::rules::Rule;
 use crate::state::holds::Replacement;
-use crate::task::report::RunResult;
+use crate::task::report::{RunEvent, RunResult};
+use crate::task::speculative::{base_task_name, is_speculative_name};
 use crate::task::{ObstacleKind, Outcome, RunId, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::actions::PendingActions;
+use crate::workspace::checks::FailedChecks;
 use crate::workspace::usage::{Claim, LockAdvice};
-use crate::workspace::{SearchWarnings, Workspace, adoption_advice};
+use crate::workspace::{SearchWarnings, Workspace, WorkspaceWarnings, adoption_advice};
 
 /// Loads the stored locations and releases the holds for missing state. This leader may use a different backend, so its
 /// runs search again.
@@ -36,7 +39,7 @@ pub(super) fn recover(
     state: &mut State,
 ) {
     for (task, workspace) in &stored {
-        publish_warnings(task, workspace.warnings.clone(), state);
+        publish_warnings(task, workspace, state);
     }
     state.term.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect_map();
     holds.retain(|task, holds| {
@@ -78,6 +81,14 @@ pub(super) fn store_from_run(
     mut reported: Workspace,
     state: &mut State,
 ) -> Result<(), TaskName> {
+    if is_speculative_name(task) {
+        // A deployment's plan may be the only run that the name ever has.
+        let (task, denied) = (base_task_name(task).into(), reported.warnings.missing_permission);
+        if denied.is_some() && workspace_record(&task, state).location().is_none() {
+            update(&task, state, |workspace| workspace.warnings.missing_permission = denied);
+        }
+        return Ok(());
+    }
     let mut stored = workspace_record(task, state);
     if let Some(claim @ Claim::Owns(_)) = &reported.usage.claim
         && stored.usage.claim != reported.usage.claim
@@ -90,8 +101,14 @@ pub(super) fn store_from_run(
         // An operator may have dismissed them during the run.
         reported.warnings = SearchWarnings::default();
     }
+    if stored.usage.failed_checks != reported.usage.failed_checks {
+        reported.usage.failed_checks.warnings().for_each(|text| warn!(task = task.as_str(), "{text}"));
+    }
     stored.usage.clone_from(&reported.usage);
     let is_read_only = matches!(kind, RunKind::Inspect | RunKind::DriftCheck | RunKind::Prepare);
+    if is_read_only && stored.location().is_none() && reported.warnings.missing_permission.is_some() {
+        stored.warnings.missing_permission.clone_from(&reported.warnings.missing_permission);
+    }
     if is_read_only || stored == reported {
         store(task, stored, state);
     } else {
@@ -101,8 +118,17 @@ pub(super) fn store_from_run(
     Ok(())
 }
 
-/// Clears the warning about a missing state once an attempt has planned with that state.
+/// Clears the warning about a missing state once an attempt has planned with that state. Warns about the creations
+/// without a response once the task is in sync, because no later apply repeats them.
 pub(super) fn record_attempt(task: &TaskName, kind: RunKind, outcome: &Outcome, state: &mut State) {
+    if (kind.applies() || kind == RunKind::Destroy)
+        && matches!(outcome, Outcome::Success | Outcome::Unchanged)
+        && let Some(resources) = state.term.workspaces.get(task).map(|it| &it.usage.unanswered_creations)
+        && !resources.changes.is_empty()
+    {
+        state.change_holds(task, &HoldChange::Place(Hold::unanswered_creations(task, resources.clone())));
+        update(task, state, |workspace| workspace.usage.unanswered_creations = ResourcesToCheck::default());
+    }
     let has_planned = (kind.applies() || matches!(kind, RunKind::DriftCheck | RunKind::Inspect))
         && matches!(outcome, Outcome::Success | Outcome::Planned(_) | Outcome::Drifted(_));
     let is_warning = |hold: &Hold| hold.reason == Reason::StateNotFound && !hold.blocks;
@@ -121,7 +147,7 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
 /// Stores a task's workspace record, and reports any state lock that blocked its last run as an obstacle.
 fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
     workspace.retire_imported();
-    publish_warnings(task, workspace.warnings.clone(), state);
+    publish_warnings(task, &workspace, state);
     match &workspace.usage.blocked_by {
         Some(lock) => {
             // The stored advice of an earlier release is `task run`, which overrides guards.
@@ -140,12 +166,14 @@ fn store(task: &TaskName, mut workspace: Workspace, state: &mut State) {
     }
 }
 
-/// Updates the search warnings that the task status shows.
-fn publish_warnings(task: &TaskName, mut warnings: SearchWarnings, state: &mut State) {
-    warnings.missing_permission.take_if(|_| state.term.is_denied_search_dismissed);
-    let warnings = Some(warnings).filter(|it| *it != SearchWarnings::default());
-    if state.term.search_warnings.get(task) != warnings.as_ref() {
-        let published = Arc::make_mut(&mut state.term.search_warnings);
+/// Updates the warnings that the task status shows.
+fn publish_warnings(task: &TaskName, workspace: &Workspace, state: &mut State) {
+    let mut search = workspace.warnings.clone();
+    search.missing_permission.take_if(|_| state.term.is_denied_search_dismissed);
+    let warnings = WorkspaceWarnings { search, failed_checks: workspace.usage.failed_checks.clone() };
+    let warnings = Some(warnings).filter(|it| *it != WorkspaceWarnings::default());
+    if state.term.workspace_warnings.get(task) != warnings.as_ref() {
+        let published = Arc::make_mut(&mut state.term.workspace_warnings);
         match warnings {
             Some(warnings) => published.insert(task.clone(), warnings),
             None => published.remove(task),
@@ -163,8 +191,11 @@ fn update(task: &TaskName, state: &mut State, change: impl FnOnce(&mut Workspace
     }
 }
 
-/// Deletes the record of a removed task if it has nothing to say.
+/// Forgets a removed task's failed checks, and deletes its record if it has nothing else to say.
 pub(super) fn drop_if_blank(task: &TaskName, state: &mut State) {
+    if state.term.workspaces.get(task).is_some_and(|it| it.usage.failed_checks != FailedChecks::default()) {
+        update(task, state, |workspace| workspace.usage.failed_checks = FailedChecks::default());
+    }
     if state.term.workspaces.get(task).is_some_and(|it| **it == Workspace::default()) {
         state.recorder.write([WORKSPACE.delete(task)]);
         state.term.workspaces.remove(task);
@@ -190,15 +221,11 @@ pub(super) fn record_lost_apply(task: &TaskName, run: RunId, agent: &MemberId, s
 /// action.
 pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
     let record = workspace_record(task, state);
+    if record.warnings.missing_permission.is_some() && !state.term.is_denied_search_dismissed {
+        dismiss_denied_searches(state);
+    }
     if record.warnings != SearchWarnings::default() {
         update(task, state, |workspace| workspace.warnings = SearchWarnings::default());
-    }
-    if record.warnings.missing_permission.is_some() && !state.term.is_denied_search_dismissed {
-        state.term.is_denied_search_dismissed = true;
-        state.recorder.write([records::DENIED_SEARCH_DISMISSED.put("", &state.time.wall.as_second())]);
-        for (task, warnings) in state.term.search_warnings.clone().iter() {
-            publish_warnings(task, warnings.clone(), state);
-        }
     }
     let has_hold = |reason| state.tasks.view().task_holds(task).iter().any(|hold| hold.reason == reason);
     let (is_state_missing, is_action_stuck) = (has_hold(Reason::StateNotFound), has_hold(Reason::UnrepeatableAction));
@@ -213,6 +240,24 @@ pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
         update(task, state, Workspace::record_dismissed);
     }
     state.change_holds(task, &HoldChange::Dismiss);
+}
+
+/// Lets every task start without the state that Consul may hide, and runs those that waited for it.
+fn dismiss_denied_searches(state: &mut State) {
+    state.term.is_denied_search_dismissed = true;
+    state.recorder.write([records::DENIED_SEARCH_DISMISSED.put("", &state.time.wall.as_second())]);
+    let published = state.term.workspace_warnings.clone();
+    for (task, _) in published.iter().filter(|(_, warnings)| warnings.search.missing_permission.is_some()) {
+        let workspace = workspace_record(task, state);
+        publish_warnings(task, &workspace, state);
+        if workspace.location().is_none() {
+            update(task, state, |workspace| workspace.warnings.missing_permission = None);
+        }
+        if state.tasks.view().history(task).and_then(|history| history.events.front()).is_some_and(RunEvent::is_failure)
+        {
+            state.tasks.requests().repeat(task, state.time.moment());
+        }
+    }
 }
 
 /// Removes and returns a task's pending Terraform actions, if it has any.

@@ -139,3 +139,19 @@ fn an_approval_covers_the_arguments_of_actions_and_hides_sensitive_ones() {
     assert_eq!(["fw1", "fw2"].map(|it| plan(it).matches(approved, Strictness::Values)), [true, false]);
     assert!(plan("fw1").to_stored(0).contains("action.a.b"));
 }
+
+#[test]
+fn only_a_plan_that_just_reads_data_sources_has_no_effect() {
+    let effect = |plan: Value| TerraformPlan::from_json(plan.to_string()).unwrap().redacted().effect();
+    let read = json!({"address": "data.a.b", "mode": "data", "change": {"actions": ["read"]}});
+    let unchanged = json!({"address": "a.b", "change": {"actions": ["no-op"]}});
+    assert_eq!(effect(json!({"resource_changes": [read, unchanged]})), PlanEffect::OnlyReads);
+    for plan in [
+        json!({"resource_changes": [read], "output_changes": {"o": {"actions": ["update"]}}}),
+        json!({"resource_changes": [read, {"address": "a.b", "previous_address": "a.a", "change": {"actions": ["no-op"]}}]}),
+        json!({"resource_changes": [{"address": "a.b", "change": {"actions": ["no-op"], "importing": {"id": "1"}}}]}),
+        json!({"resource_changes": [{"address": "a.b", "change": {"actions": ["forget"]}}]}),
+    ] {
+        assert_eq!(effect(plan.clone()), PlanEffect::Changes { destroy_count: 0 }, "{plan}");
+    }
+}

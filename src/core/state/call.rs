@@ -8,6 +8,7 @@ use quorate_proto::{ClusterId, Epoch, MemberId};
 use super::list::StateSummary;
 use super::parts::PartSet;
 use super::token::Token;
+use crate::extensible::Unencoded;
 use crate::hold::{Hold, PushStatus};
 use crate::ids::{RunId, TaskName};
 
@@ -97,13 +98,15 @@ pub enum StateRequest {
     Push {
         /// At most [`super::CONTENT_MAX`] bytes.
         content: Vec<u8>,
-        /// Whether to skip the lineage and serial checks.
+        /// Whether to skip the checks of the lineage, the serial and the resources.
         force: bool,
     },
     /// An operator restores a retained version. Requires that no run is active.
     Restore {
         /// The version number to restore.
         version: u64,
+        /// Whether that version may be missing resources. The leader reads it from the API request.
+        force: Unencoded<bool>,
     },
     /// Returns one task's state metadata.
     Show,
@@ -197,7 +200,7 @@ impl fmt::Debug for StateRequest {
             Self::Lock { .. } => f.write_str("Lock"),
             Self::Unlock { .. } => f.write_str("Unlock"),
             Self::Push { content, force } => write!(f, "Push({} bytes, force {force})", content.len()),
-            Self::Restore { version } => write!(f, "Restore({version})"),
+            Self::Restore { version, force } => write!(f, "Restore({version}, force {})", force.0),
             Self::Remove { latest_version } => write!(f, "Remove({latest_version})"),
             Self::CheckNoRun => f.write_str("CheckNoRun"),
             Self::NothingLost(run) => write!(f, "NothingLost({run})"),

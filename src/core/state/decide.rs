@@ -3,12 +3,12 @@
 //! Only the leader calls this code, after recovery and while it holds a lease. It proposes the batch in its epoch, and
 //! responds only once a majority has stored it, because the outcome is undecided until then.
 
+use quorate_cluster::text;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::LOCK_INFO_MAX;
 use super::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, StateResponse};
 use super::content::{ContentKind, StateMetadata, derive_lineage, with_lineage};
 use super::document::{Lock, StateIndex, UnsavedStateRecord, content_key};
@@ -17,6 +17,7 @@ use super::list::{StateSummary, summary};
 use super::orphans::Orphans;
 use super::parts::Manifest;
 use super::token::Token;
+use super::{LOCK_INFO_MAX, forgotten};
 use crate::extensible::Unencoded;
 use crate::ids::RunId;
 
@@ -24,6 +25,8 @@ use crate::ids::RunId;
 const LOCK_ID_MAX: usize = 128;
 /// Maximum path length of an unsaved state file (Linux's `PATH_MAX`).
 const PATH_MAX: usize = 4096;
+/// How many forgotten resources an error lists.
+const LISTED_MAX: usize = 50;
 /// An extra lock info field, holding the number of a state version that the lock holder must not read back.
 const PROVISIONAL_VERSION_FIELD: &str = "QuorateProvisionalVersion";
 
@@ -42,24 +45,43 @@ impl From<StateResponse> for StateDecision {
     }
 }
 
-/// Returns the key of the register that [`decide`] needs as `content`, if any.
-pub fn required_content_key(call: &StateCall, index: &StateIndex) -> Option<String> {
-    let number = match call.request {
-        StateRequest::Get { version } => version,
-        StateRequest::Restore { version } => Some(version),
-        StateRequest::UploadUnsaved { .. } => None,
-        _ => return None,
-    };
-    index.version(number).map(|version| content_key(&call.task, version.number))
+/// Something for each of the stored versions that a request needs.
+#[derive(Debug, Clone, Default)]
+pub struct Contents<T> {
+    /// For the version that the request reads or restores.
+    pub requested: Option<T>,
+    /// For the current version, if an operator replaces it without `force`.
+    pub replaced: Option<T>,
 }
 
-/// Evaluates one request. `fence` is the task's latest run in the journal, and `content` is the value of the register
-/// that [`required_content_key`] returned. The version `last_applied` stays in the history. `now_ms` is in Unix
+impl<T> Contents<T> {
+    /// Converts both, as from a key to its value.
+    pub fn and_then<U>(self, convert: impl Fn(T) -> Option<U>) -> Contents<U> {
+        Contents { requested: self.requested.and_then(&convert), replaced: self.replaced.and_then(&convert) }
+    }
+}
+
+/// Returns the keys of the registers that [`decide`] needs as `contents`.
+pub fn required_content_keys(call: &StateCall, index: &StateIndex) -> Contents<String> {
+    let key = |number| index.version(number).map(|version| content_key(&call.task, version.number));
+    let (requested, replaced) = match call.request {
+        StateRequest::Get { version } => (key(version), None),
+        StateRequest::UploadUnsaved { .. } => (key(None), None),
+        StateRequest::Restore { version, force: Unencoded(true) } => (key(Some(version)), None),
+        StateRequest::Restore { version, .. } => (key(Some(version)), key(None)),
+        StateRequest::Push { force: false, .. } => (None, key(None)),
+        _ => (None, None),
+    };
+    Contents { requested, replaced }
+}
+
+/// Evaluates one request. `fence` is the task's latest run in the journal, and `contents` are the values of the registers
+/// that [`required_content_keys`] returned. The version `last_applied` stays in the history. `now_ms` is in Unix
 /// milliseconds and is used only for display.
 pub fn decide(
     call: StateCall,
     index: StateIndex,
-    content: Option<Vec<u8>>,
+    contents: Contents<Vec<u8>>,
     fence: Option<Fence>,
     last_applied: Option<u64>,
     leadership: &Leadership,
@@ -69,6 +91,7 @@ pub fn decide(
     if !is_task_name(&task) {
         return StateResponse::Invalid(format!("{task:?} is not a valid task name")).into();
     }
+    let Contents { requested: content, replaced } = contents;
     let next_version = index.next_version(last_applied);
     let context = RequestContext { task: &task, index, next_version, fence, leadership, now_ms };
     let caller = context.with_current_token(caller);
@@ -83,8 +106,10 @@ pub fn decide(
         (StateCaller::Run { token, .. }, StateRequest::Delete { lock_id }) => context.delete(token, lock_id.as_deref()),
         (StateCaller::Run { token, agent }, StateRequest::Lock { info }) => context.lock(token, agent, info),
         (StateCaller::Run { token, .. }, StateRequest::Unlock { info }) => context.unlock(token, &info),
-        (StateCaller::Operator, StateRequest::Push { content, force }) => context.push(content, force),
-        (StateCaller::Operator, StateRequest::Restore { version }) => context.restore(version, content),
+        (StateCaller::Operator, StateRequest::Push { content, force }) => context.push(content, force, replaced),
+        (StateCaller::Operator, StateRequest::Restore { version, force }) => {
+            context.restore(version, content, force.0, replaced)
+        }
         (StateCaller::Operator, StateRequest::DismissUnsaved) => context.dismiss(),
         (StateCaller::Operator, StateRequest::Remove { latest_version }) => context.remove(latest_version),
         (StateCaller::Operator, StateRequest::CheckNoRun) => {
@@ -268,7 +293,7 @@ impl RequestContext<'_> {
         }
     }
 
-    fn push(mut self, bytes: Vec<u8>, force: bool) -> DecisionResult {
+    fn push(mut self, bytes: Vec<u8>, force: bool, replaced: Option<Vec<u8>>) -> DecisionResult {
         self.check_no_active_run()?;
         super::content::check_encoding(&bytes).map_err(|error| StateResponse::Invalid(error.to_string()))?;
         let original_hash = parse_metadata(&bytes)?.hash;
@@ -282,6 +307,7 @@ impl RequestContext<'_> {
         }
         if !force {
             self.check_lineage_and_serial(&metadata)?;
+            self.check_nothing_is_forgotten(replaced, &bytes)?;
         }
         let leader = self.leadership.leader.clone();
         self.store_between_runs(metadata, bytes, None, leader)
@@ -309,7 +335,13 @@ impl RequestContext<'_> {
         Ok((parse_metadata(&rewritten)?, rewritten))
     }
 
-    fn restore(mut self, number: u64, bytes: Option<Vec<u8>>) -> DecisionResult {
+    fn restore(
+        mut self,
+        number: u64,
+        bytes: Option<Vec<u8>>,
+        force: bool,
+        replaced: Option<Vec<u8>>,
+    ) -> DecisionResult {
         self.check_no_active_run()?;
         let Some(version) = self.index.version(Some(number)) else {
             let available_versions: Vec<_> =
@@ -325,9 +357,29 @@ impl RequestContext<'_> {
         }
         let bytes = verify_content(number, version.hash, bytes)?;
         let metadata = parse_metadata(&bytes)?;
+        if !force {
+            self.check_nothing_is_forgotten(replaced, &bytes)?;
+        }
         self.index.lock = None;
         let leader = self.leadership.leader.clone();
         self.store_between_runs(metadata, bytes, None, leader)
+    }
+
+    /// Rejects a replacement for the `current` content that is missing some of its resources.
+    fn check_nothing_is_forgotten(&self, current: Option<Vec<u8>>, replacement: &[u8]) -> Result<(), StateResponse> {
+        let Some(version) = self.index.version(None) else { return Ok(()) };
+        let reason = match verify_content(version.number, version.hash, current)
+            .map(|it| forgotten::find(&it, replacement))
+        {
+            Ok(addresses) if addresses.is_empty() => return Ok(()),
+            Ok(addresses) => format!(
+                "the new state is missing these resources of the current one, which would stay on the device, or be \
+                 created again: {}",
+                text::list(&addresses, LISTED_MAX)
+            ),
+            Err(_) => "the current state cannot be read, and may have resources that the new one is missing".to_owned(),
+        };
+        Err(StateResponse::Conflict(format!("{reason}. To forget them, use -force")))
     }
 
     fn dismiss(mut self) -> DecisionResult {

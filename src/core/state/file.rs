@@ -132,6 +132,26 @@ impl<'a> StateFile<'a> {
         Some(instances)
     }
 
+    /// Describes each managed resource instance, unless the resources are unknown.
+    pub(super) fn managed_objects(&self) -> Option<Vec<ManagedObject>> {
+        let mut objects = Vec::new();
+        // Only one resource's attributes are in memory at a time.
+        for raw in serde_json::from_str::<Vec<&RawValue>>(self.resources?.get()).ok()? {
+            let resource: StateFileResource = serde_json::from_str(raw.get()).ok()?;
+            let values: Value = serde_json::from_str(raw.get()).ok()?;
+            for (index, instance) in resource.instances.iter().enumerate().filter(|_| resource.is_managed()) {
+                let attributes = &values["instances"][index]["attributes"];
+                objects.push(ManagedObject {
+                    address: resource.address(instance),
+                    kind: resource.kind.clone(),
+                    id: attributes.get("id").filter(|id| !id.is_null() && *id != "").map(InstanceDigest::hash_id),
+                    attributes: InstanceDigest::hash_id(attributes),
+                });
+            }
+        }
+        Some(objects)
+    }
+
     /// Hashes each managed resource instance, unless the resources are unknown.
     pub(crate) fn instance_digests(&self) -> Option<BTreeSet<InstanceDigest>> {
         #[derive(Deserialize)]
@@ -275,6 +295,15 @@ impl RootOutput<'_> {
     pub fn value(&self) -> Option<&str> {
         (!self.sensitive).then(|| self.value.map_or("null", RawValue::get))
     }
+}
+
+/// A managed resource instance, with hashes of its `id` attribute and of all its attributes.
+#[derive(Debug)]
+pub(super) struct ManagedObject {
+    pub(super) address: String,
+    pub(super) kind: String,
+    pub(super) id: Option<u64>,
+    pub(super) attributes: u64,
 }
 
 /// One instance of a resource.

@@ -96,6 +96,8 @@ pub struct StartAttempt {
     pub instance_changes: Option<Arc<InstanceChanges>>,
     /// Whether Terraform plans from its state, without reading the resources.
     pub skips_refresh: bool,
+    /// Whether the run stops if Consul denies its search for an existing Terraform state.
+    pub stops_if_search_denied: bool,
     /// When the attempt counts as failed for the checks of its targets, unless it has finished. `None` for a one-off run.
     pub suspect_targets_after: Option<Duration>,
     /// If the run has exactly this fingerprint, skip it and return [`Outcome::Unchanged`]. For a drift check, this is
@@ -454,6 +456,7 @@ mod tests {
             inputs: Inputs::default(),
             instance_changes: None,
             skips_refresh: false,
+            stops_if_search_denied: false,
             skip_if_fingerprint: None,
             executor: None,
             executor_options: ExecutorOptions::default(),

@@ -298,8 +298,10 @@ pub struct TaskReport {
     pub out_of_sync: Option<OutOfSync>,
     /// What happens next, or `None` if this agent is not the leader.
     pub next: Option<Next>,
-    /// The `module` source or the command, for display and for CTS's event config.
+    /// The `module` source, or the command's program.
     pub source: String,
+    /// The command's arguments, which may contain a secret.
+    pub arguments: Vec<String>,
     /// Provider instance IDs.
     pub providers: Vec<String>,
     /// The next scheduled time.
@@ -339,6 +341,11 @@ pub struct TaskReport {
 }
 
 impl TaskReport {
+    /// Returns the `module` source or the command line, for display and for CTS's event config.
+    pub fn source_with_arguments(&self) -> String {
+        std::iter::once(&self.source).chain(&self.arguments).map(String::as_str).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the latest run that [decides the status](RunResult::decides_status), if it failed.
     pub fn failed_run(&self) -> Option<&RunEvent> {
         let latest = self.events.iter().find(|run| run.result.decides_status(Trigger::parse(&run.trigger)));

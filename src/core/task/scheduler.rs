@@ -268,6 +268,7 @@ impl Scheduler {
             inputs,
             instance_changes,
             skips_refresh: incremental::skips_refresh(task_state, epoch),
+            stops_if_search_denied: false,
             suspect_targets_after: (!run.kind.is_one_off()).then(|| task_state.stall_limit_for_executor()),
             skip_if_fingerprint: skip::fingerprint(task_state, &sources.order, self.settings).filter(|_| may_skip),
             executor,

@@ -8,7 +8,7 @@
 //! 3. If the name has a record, use the recorded state, or stop.
 //! 4. Stop if the name was last applied to another cluster's storage.
 //! 5. Use the backend of the last `init` in the task directory.
-//! 6. Import a state that CTS or the first release left in Consul.
+//! 6. Import a state that CTS or the first release left in Consul. Stop if Consul hides that of CTS.
 //!
 //! `recorded` implements rule 3, and `unrecorded` the last three. A run that uses the recorded address checks its contents
 //! after `init` ([`Workspace::is_lost_at`]).
@@ -79,6 +79,8 @@ pub struct SearchInputs<'a> {
     pub is_clustered: bool,
     /// Whether the run generates a plan. Runs that do not may use a shared state, so that an operator can repair it.
     pub creates_plan: bool,
+    /// Whether a denied search stops the run. Otherwise the task starts without a state.
+    pub stops_if_denied: bool,
 }
 
 /// Whether the cluster stores a task's state.
@@ -180,6 +182,8 @@ pub enum SearchHoldReason {
 pub enum SearchFailure {
     /// This location may hold the state, but cannot be read.
     Unreadable(SearchLocation),
+    /// Consul's ACLs hide whether this location has a state, and the name has no other.
+    Denied(SearchLocation),
     /// The recorded state cannot be read at this location.
     RecordedStateUnreadable(SearchLocation),
     /// The task directory last used a cluster that is not visible to this agent.
@@ -199,6 +203,17 @@ pub enum Finding {
     Unimported,
     /// The record supersedes the copy at this location.
     PassedOver(SearchLocation),
+}
+
+impl Finding {
+    /// Returns the location that may hide the task's state. Most tokens cannot read the first release's path, and never
+    /// had a state there.
+    pub fn hidden_location(self) -> Option<SearchLocation> {
+        match self {
+            Self::Denied(location) if location != SearchLocation::LegacyConsulPath => Some(location),
+            _ => None,
+        }
+    }
 }
 
 /// Returns the next step and the updated workspace record. The run persists the record once its backend has the state.

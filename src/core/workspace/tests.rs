@@ -269,6 +269,7 @@ impl World {
             is_clustered: self.is_clustered,
             was_applied_in_other_cluster: false,
             creates_plan: true,
+            stops_if_denied: false,
         };
         let place_of = |location| match location {
             SearchLocation::RunBackend => configured,

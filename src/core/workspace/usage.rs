@@ -5,18 +5,21 @@
 //! run therefore records these before starting each locking process, and removes the record when the process exits
 //! cleanly. The remaining records identify the locks that lost runs may have left (docs/internals/protocol.md, W6).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use super::checks::FailedChecks;
 use super::push_recent;
 use crate::extensible::{UnknownFields, is_default};
 use crate::ids::RunId;
-use crate::resource_changes::ResourcesToCheck;
+use crate::resource_changes::{Action, ResourceChange, ResourcesToCheck};
 
 /// The maximum time from process start to lock creation. Terraform locks before planning and does not wait for a lock,
 /// so a later lock belongs to another process, even if no exit was observed.
 const LOCK_DELAY_MAX_MS: i64 = 120_000;
 
-/// The part of a workspace record that tracks who uses the state.
+/// The part of a workspace record that tracks who uses the state, and what they found. Any kind of run may change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateUsage {
     /// Processes that may hold the lock, latest first.
@@ -31,6 +34,13 @@ pub struct StateUsage {
     /// The latest apply with changes, until the state that it left is recorded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub open_apply: Option<OpenApply>,
+    /// The resources whose creation failed without a response, until an apply creates or destroys them. The device may
+    /// have them, although the state does not.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unanswered_creations: ResourcesToCheck,
+    /// The module's `check` blocks that fail.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failed_checks: FailedChecks,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -100,6 +110,18 @@ struct LockingProcess {
 }
 
 impl StateUsage {
+    /// Takes the addresses that an apply created or destroyed, and then those whose creation got no response.
+    pub fn record_creations(&mut self, settled: &BTreeSet<String>, unanswered: &BTreeSet<String>) {
+        let ResourcesToCheck { mut changes, omitted } = std::mem::take(&mut self.unanswered_creations);
+        changes.retain(|change| !settled.contains(&change.address));
+        changes.extend(unanswered.iter().map(|address| ResourceChange::new(Action::Create, address)));
+        // The listed resources stand for the omitted ones, which no apply could otherwise settle.
+        if !changes.is_empty() {
+            self.unanswered_creations = ResourcesToCheck::new(changes, 0);
+            self.unanswered_creations.omitted = self.unanswered_creations.omitted.max(omitted);
+        }
+    }
+
     /// Records an apply's plan. The changes of an earlier attempt that is still open remain listed.
     pub fn record_plan(&mut self, mut apply: OpenApply) {
         if let Some(earlier) = self.open_apply.as_ref().filter(|it| it.run == apply.run && it.agent == apply.agent) {
@@ -164,5 +186,17 @@ mod tests {
         let mut usage = started();
         usage.record_unclean_exit(7_200_000);
         assert_eq!(usage.lost_run_with_lock("cts@a1", 3_600_000), None);
+    }
+
+    #[test]
+    fn an_unanswered_creation_stays_until_an_apply_creates_or_destroys_the_resource() {
+        let set = |addresses: &[&str]| addresses.iter().map(|it| (*it).to_owned()).collect::<BTreeSet<_>>();
+        let mut usage = StateUsage::default();
+        // A replacement destroys the old object first.
+        usage.record_creations(&set(&["a.a"]), &set(&["a.a", "a.b"]));
+        usage.record_creations(&set(&["a.b", "a.c"]), &set(&[]));
+        assert_eq!(usage.unanswered_creations.changes, [ResourceChange::new(Action::Create, "a.a")]);
+        usage.record_creations(&set(&["a.a"]), &set(&[]));
+        assert_eq!(usage, StateUsage::default());
     }
 }

@@ -84,6 +84,7 @@ fn report() -> TaskReport {
         }),
         next: None,
         source: String::new(),
+        arguments: Vec::new(),
         providers: Vec::new(),
         next_run: Some(time),
         next_retry: None,

@@ -79,7 +79,8 @@ impl<'a> Attempt<'a> {
     async fn attempt(&self) -> AttemptResult {
         let Self { runner, start, counts_as_run, .. } = *self;
         if let (Work::Command { argv }, false) = (&start.spec.work, counts_as_run) {
-            let text = format!("runs {}; a command has no plan to preview", argv.join(" "));
+            // An argument may be a secret, and previews end up in pipeline logs.
+            let text = format!("runs {}; a command has no plan to preview", argv.first().map_or("", String::as_str));
             return AttemptResult {
                 result: Some(OneOffResult::Plan(Plan { changes_present: true, text })),
                 ..Outcome::Success.into()

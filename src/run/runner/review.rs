@@ -203,7 +203,7 @@ impl PlanReview<'_> {
             self.run.start,
             self.run.deployment_role().filter(|_| !repeats_action),
             &text,
-            counts.destroy,
+            parsed_plan.effect(),
             approval_reason.is_some(),
         ) {
             Verdict::Apply => {
@@ -284,7 +284,7 @@ impl PlanReview<'_> {
     pub(super) async fn run_policy(&self, json: Vec<u8>) -> Result<(), AttemptError> {
         let (run, policy) = (self.run, &self.run.start.spec.run.review.policy);
         let Some(program) = policy.first() else { return Ok(()) };
-        run.log_message(&format!("policy: {}", policy.join(" ")));
+        run.log_message(&format!("policy: {program}"));
         let mut spawn = run.spawn_request(policy, Path::new("."));
         spawn.env = os_env(self.env);
         let file = run.dir().join(JSON_FILE);

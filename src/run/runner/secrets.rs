@@ -21,7 +21,7 @@ use quorate_terraform::literal;
 use quorate_terraform::template::RunTemplates;
 
 use super::attempt_error::{AttemptError, blocking};
-use super::inherited_secrets;
+use super::inherited_secrets::{self, SecretVariables};
 use super::interruption::Interruption;
 use super::mask::Mask;
 use super::revision::RunRevision;
@@ -41,6 +41,7 @@ pub(super) struct RunSecrets {
     pub(super) data_mask: Mask,
     /// Also redacts what looks like a secret in the run's environment, once that is final.
     log_mask: OnceLock<Mask>,
+    secret_variables: SecretVariables,
     /// The user to run as, or `None` for the agent's user.
     pub(super) account: Option<RunUser>,
     /// A copy with placeholders for dynamic secrets, or `None` if the run has none.
@@ -57,6 +58,7 @@ impl RunSecrets {
             env_vars,
             data_mask: Mask::default(),
             log_mask: OnceLock::new(),
+            secret_variables: SecretVariables::default(),
             account: None,
             comparable: None,
             leases: RunLeases::default(),
@@ -74,9 +76,10 @@ impl RunSecrets {
         env: Vec<(OsString, OsString)>,
         dir: &Path,
     ) -> Result<(), AttemptError> {
+        let names = self.secret_variables.names();
         let data_mask = self.data_mask.clone();
         let dir = dir.to_owned();
-        let mask = blocking(move || data_mask.with(&inherited_secrets::guess(&env, &dir))).await?;
+        let mask = blocking(move || data_mask.with(&inherited_secrets::guess(&env, &names, &dir))).await?;
         self.log_mask.get_or_init(|| mask);
         Ok(())
     }
@@ -158,6 +161,8 @@ pub struct Environment {
     pub agent_env: Vec<(OsString, OsString)>,
     /// The variables that hold the agent's own secrets. A run inherits them only if its configuration lists them.
     pub agent_secrets: BTreeSet<String>,
+    /// The variables that no run may show, although runs inherit them.
+    pub secret_variables: SecretVariables,
     /// The variables that the operator sets for all runs.
     pub run_env: RunEnv,
     /// Resolves run secrets from files, the environment and Vault.
@@ -237,7 +242,14 @@ impl Environment {
         secrets.extend(named_secrets(&settings, &env_vars));
         let data_mask = Mask::new(&secrets).map_err(AttemptError::failed)?;
         let account = account_of(&spec).await?;
-        Ok(Arc::new(RunSecrets { data_mask, account, leases, ..RunSecrets::new(settings, spec, env_vars) }))
+        let secret_variables = self.secret_variables.clone();
+        Ok(Arc::new(RunSecrets {
+            data_mask,
+            secret_variables,
+            account,
+            leases,
+            ..RunSecrets::new(settings, spec, env_vars)
+        }))
     }
 
     /// Reads the secrets of a run. Do this once for each attempt.
@@ -248,6 +260,7 @@ impl Environment {
         revision: Option<&RunRevision>,
         interruption: &Interruption,
     ) -> Result<Arc<RunSecrets>, AttemptError> {
+        self.secret_variables.add_task(&start.spec);
         let account = account_of(&start.spec).await?;
         let mut templates = self.templates(&start.spec, settings);
         if let Some(revision) = revision {
@@ -279,6 +292,7 @@ impl Environment {
             .map_err(|cause| AttemptError::Failed(format!("task {:?} cannot run: {cause}", start.task)))?;
         Ok(Arc::new(RunSecrets {
             data_mask,
+            secret_variables: self.secret_variables.clone(),
             account,
             comparable,
             leases,
@@ -300,7 +314,12 @@ impl Environment {
         rendered.secrets.extend(named_secrets(&rendered.texts.settings, &rendered.texts.run_env));
         let data_mask = Mask::new(&rendered.secrets).map_err(AttemptError::failed)?;
         Ok((
-            RunSecrets { data_mask, account, ..RunSecrets::with_placeholders(spec, &templates, rendered.texts) },
+            RunSecrets {
+                data_mask,
+                secret_variables: self.secret_variables.clone(),
+                account,
+                ..RunSecrets::with_placeholders(spec, &templates, rendered.texts)
+            },
             leases,
         ))
     }

@@ -104,10 +104,13 @@ impl Steps<'_> {
         }
         if kind.applies() && pending_approval.is_none() {
             workspace.call_handlers().await?;
-            Box::pin(location.record_applied()).await;
+            Box::pin(location.record_applied(steps.planned_checks())).await;
             if run.start.inputs.exports_outputs {
                 Box::pin(super::outputs::report(workspace)).await?;
             }
+        }
+        if let (RunKind::DriftCheck, Some(results)) = (kind, steps.planned_checks()) {
+            Box::pin(location.record_checks(results)).await;
         }
         for warning in steps.take_warnings() {
             warn!(task = task.as_str(), warning, "terraform warning");

@@ -436,6 +436,7 @@ impl WorkingDir<'_> {
         end_span(span, &result, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
         if kind.applies() {
             lost::record_end(self, effects, &result);
+            Box::pin(lost::record_creations(self)).await;
             push::end_apply(self, &result).await;
         }
         let has_succeeded = result.as_ref().is_ok_and(|process| process.exit == Exit::Code(0));

@@ -191,11 +191,7 @@ impl Files {
     /// Builds a compressed archive of the files. Fails if it exceeds the specified size.
     pub(super) fn pack(&self, tree: &Tree, max_size: usize) -> Result<Vec<u8>, PackError> {
         let stored_files: Vec<&File> = self.items.iter().filter(|file| file.is_stored()).collect();
-        let size: u64 = stored_files.iter().map(|file| file.entry.path.len() as u64 + file.entry.stamp.0).sum();
-        let is_too_deep = |file: &&File| file.entry.name().matches('/').count() >= DEPTH_MAX;
-        if size > UNPACKED_MAX || stored_files.len() > ENTRIES_MAX || stored_files.iter().any(is_too_deep) {
-            return Err(PackError::TooLarge);
-        }
+        check_limits(&stored_files.iter().map(|file| &file.entry).collect::<Vec<_>>())?;
         let non_links = stored_files.iter().map(|file| &file.entry).filter(|entry| entry.target.is_none());
         let inodes = non_links.map(|entry| (entry.name(), entry.inode)).collect_map();
         let mut builder = ArchiveBuilder::new(tree.mode()?);
@@ -325,6 +321,22 @@ impl Files {
         }
         warnings
     }
+}
+
+/// Fails if a local package is too large to pack, without hashing its files.
+pub(super) fn check_size(tree: &Tree, entries: &[Entry], variable_files: &[Inode]) -> Result<(), PackError> {
+    let roles = selection::roles(entries, &PathUses::read(tree, entries), tree.is_local, variable_files);
+    let stored = entries.iter().zip(roles).filter(|(_, role)| matches!(role, Role::Source | Role::Incidental));
+    check_limits(&stored.map(|(entry, _)| entry).collect::<Vec<_>>())
+}
+
+fn check_limits(stored: &[&Entry]) -> Result<(), PackError> {
+    let size = stored.iter().map(|entry| entry.path.len() as u64 + entry.stamp.0).fold(0, u64::saturating_add);
+    let is_too_deep = |entry: &&Entry| entry.name().matches('/').count() >= DEPTH_MAX;
+    if size > UNPACKED_MAX || stored.len() > ENTRIES_MAX || stored.iter().any(is_too_deep) {
+        return Err(PackError::TooLarge);
+    }
+    Ok(())
 }
 
 /// Computes the package hash as release 0.2 did: without modes, and with that release's file selection.

@@ -1,6 +1,7 @@
 //! Finds the files that a module does not use. Changing such a document, backup or dotfile does not override a rollback,
 //! and such a private key is not uploaded.
 
+use quorate_base::text_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -68,17 +69,31 @@ fn names_of(path: &str) -> Vec<String> {
     dirs.chain([name.to_owned()]).chain(name.rfind('.').map(|dot| format!("*{}", &name[dot..]))).collect()
 }
 
-/// Returns those of the `suspects` in a packed module that only their owner can read, and that the module neither uses
-/// nor names. Terraform's own files are exempt.
+/// Returns those of the `suspects` in a packed module that look private, and that the module neither uses nor names: only
+/// their owner can read them, they are named `.env*`, or they contain a private key. Terraform's own files are exempt.
 pub fn unused_private_files(archive_bytes: &[u8], suspects: &[String]) -> io::Result<Vec<String>> {
     let mut items = archive_items(archive_bytes)?;
     let is_owner_only = |path: &Path| items.get(&*path.to_string_lossy()).is_some_and(|item| item.mode & 0o044 == 0);
     let is_terraform_file =
         |path: &str| is_configuration(path) || [".terraform.lock.hcl", ignore::FILE].contains(&split(path).1);
-    let is_private = |path: &&String| !is_terraform_file(path) && Path::new(path).ancestors().any(is_owner_only);
-    let private = suspects.iter().filter(is_private).cloned().collect_set();
+    let is_private = |path: &&String| {
+        Path::new(path).ancestors().any(is_owner_only)
+            || split(path).1.starts_with(".env")
+            || items.get(*path).is_some_and(|item| has_private_key(&item.content))
+    };
+    let private = suspects.iter().filter(|path| !is_terraform_file(path)).filter(is_private).cloned().collect_set();
     items.retain(|_, item| item.kind != Kind::Directory);
     Ok(find_in_archive(&items, &private).intersection(&private).cloned().collect())
+}
+
+/// Whether a file contains a whole PEM private key, also as a JSON string. Source code may only mention its header.
+fn has_private_key(content: &[u8]) -> bool {
+    static KEY: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        let body = r"[[:alnum:][:space:]+/=\\:,.-]*";
+        Regex::new(&format!("-----BEGIN [A-Z0-9 ]*PRIVATE KEY[A-Z ]*-----{body}[[:alnum:]+/]{{40}}{body}-----END "))
+            .ok()
+    });
+    KEY.as_ref().is_some_and(|key| key.is_match(&text_file::decode_lossy(content)))
 }
 
 fn archive_items(archive_bytes: &[u8]) -> io::Result<BTreeMap<String, Item>> {
@@ -215,5 +230,17 @@ mod tests {
         fs::set_permissions(package.path().join("closed"), fs::Permissions::from_mode(0o700)).unwrap();
         let sent = ModuleUpload::pack(package.path().to_str().unwrap(), package.path(), &[]).unwrap();
         assert_eq!(unused_private_files(&sent.archive, &suspects).unwrap(), unused);
+    }
+
+    #[test]
+    fn only_a_whole_private_key_counts() {
+        let pem = |label: &str| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", "Ab1+".repeat(16));
+        let key = pem("PRIVATE KEY");
+        let in_json = serde_json::json!({"private_key": key}).to_string();
+        for text in [&key, &key.replace('\n', "\r\n"), &in_json, &pem("OPENSSH PRIVATE KEY")] {
+            assert!(has_private_key(text.as_bytes()), "{text}");
+        }
+        let library = "HEADER = \"-----BEGIN PRIVATE KEY-----\"\nFOOTER = \"-----END PRIVATE KEY-----\"\n";
+        assert!(!has_private_key(library.as_bytes()) && !has_private_key(pem("CERTIFICATE").as_bytes()));
     }
 }

@@ -13,7 +13,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FILES_SIZE_MAX};
 use serde_json::Value;
 
-use super::files::{Files, PackError};
+use super::files::{Files, PackError, check_size};
 use super::ignore;
 use super::pack::{self, ModuleArchive};
 use super::sources::inodes;
@@ -60,6 +60,7 @@ impl ModuleUpload {
         let mut entries = tree.list_where(false, &is_needed)?;
         check_ignore_files(root, &entries)?;
         let private_inodes = inodes(private_files.iter());
+        check_size(&tree, &entries, &private_inodes)?;
         let mut normalized_entries = entries.clone();
         normalized_entries.iter_mut().for_each(normalize_mode);
         // Stored revisions have this hash, so it still covers backups and dotfiles.

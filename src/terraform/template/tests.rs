@@ -285,3 +285,14 @@ fn plain_text_has_an_ignored_error_only_if_it_calls_a_lookup_function() {
         assert_eq!(ignored_error(text), None, "{text}");
     }
 }
+
+#[test]
+fn a_carriage_return_around_a_token_is_ignored() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "token\r").unwrap();
+    for text in [format!("{{{{ file {:?} }}}}", file.path().to_str().unwrap()), r#"{{ env "TOKEN" }}"#.to_owned()] {
+        let template = (TextLocation { block: "consul".to_owned(), key: "token".to_owned() }, text);
+        let token = credential("token\r", template, &BTreeMap::new(), quorate_base::credential::is_token);
+        assert_eq!((token.expose(), token.current().expose()), ("token", "token"));
+    }
+}

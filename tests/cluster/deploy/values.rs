@@ -193,26 +193,25 @@ fn a_const_variable_selects_a_nested_module() {
 }
 
 #[test]
-fn no_change_shows_a_variable_that_either_module_declares_sensitive() {
-    let variables = |is_sensitive: bool| format!("variable \"psk\" {{ sensitive = {is_sensitive} }}\n");
+fn a_change_names_a_variable_without_its_values() {
     let bench = Bench::start(MODULE, "");
-    let write = |number: u8, is_sensitive| {
-        bench.sandbox.file("m/psk.tf", variables(is_sensitive));
-        let variables = format!("variables = {{ value = \"plain-{number}\", psk = \"planted-{number}\" }}");
+    bench.sandbox.file("m/psk.tf", "variable \"psk\" {}\n");
+    let write = |number: u8| {
+        let variables = format!("variables = {{ value = \"plain\", psk = \"planted-{number}\" }}");
         bench.sandbox.file("t.hcl", format!("task {{ name = \"t\" module = \"./m\" {variables} }}"));
     };
-    write(1, false);
+    write(1);
     let created = stdout(&bench.ok("task create -auto-approve -task-file t.hcl"));
     assert!(created.contains("\"psk\": \"(sensitive value)\"") && !created.contains("planted"), "{created}");
     let mut outputs = Vec::new();
-    for (number, is_sensitive) in [(2, true), (3, false)] {
-        write(number, is_sensitive);
+    for number in [2, 3] {
+        write(number);
         outputs.push(bench.ok("task deploy -auto-approve -task-file t.hcl"));
     }
     outputs
         .extend(["task rollback -auto-approve t", "task history t", "task history -json t"].map(|line| bench.ok(line)));
     for text in outputs.iter().map(stdout) {
-        assert!(text.contains("variables.psk") && text.contains("plain-2") && !text.contains("planted"), "{text}");
+        assert!(text.contains("variables.psk") && !text.contains("planted"), "{text}");
     }
     assert!(bench.agent.json("/v1/tasks/t").to_string().contains("planted-2"), "an administrator reads it back");
 }
@@ -225,11 +224,43 @@ fn only_an_administrator_gets_the_values_of_variables() {
         bench.sandbox.file("t.hcl", task(value, ""));
         bench.ok(&format!("task deploy {socket} -auto-approve -task-file t.hcl"));
     }
-    assert!(stdout(&bench.ok(&format!("task history {socket} t"))).contains("planted-1"));
+    assert!(stdout(&bench.ok(&format!("task show {socket} -json t"))).contains("planted-2"));
+    assert!(!stdout(&bench.ok(&format!("task history {socket} t"))).contains("planted"));
     for path in ["/v1/tasks", "/v1/tasks/t?hcl=true", "/v1/tasks/t/history?diff=true"] {
         let body = bench.agent.json(path).to_string();
         assert!(body.contains("variables") && !body.contains("planted"), "{path}: {body}");
     }
+}
+
+#[test]
+fn only_an_administrator_who_asks_sees_the_arguments_of_a_command() {
+    let bench = Bench::start(MODULE, "");
+    let write = |number: u8| {
+        bench.sandbox.file("t.hcl", format!("task {{ name = \"t\" command = [\"true\", \"planted-{number}\"] }}"));
+    };
+    write(1);
+    let created = stdout(&bench.ok("task create -auto-approve -task-file t.hcl"));
+    assert!(!created.contains("planted"), "{created}");
+    write(2);
+    for line in ["task deploy -auto-approve -task-file t.hcl", "task history t"] {
+        let text = stdout(&bench.ok(line));
+        assert!(text.contains("command") && !text.contains("planted"), "{line}: {text}");
+    }
+    assert_eq!(bench.agent.json("/v1/cluster/tasks")["tasks"][0]["source"], "true planted-2");
+}
+
+#[test]
+fn a_failed_check_is_a_warning_until_it_passes() {
+    let bench = Bench::start(MODULE, "");
+    let check =
+        "check \"size\" {\n assert {\n condition = var.value != \"large\"\n error_message = \"Too large.\"\n }\n}\n";
+    bench.sandbox.file("m/check.tf", check);
+    let warns = || stdout(&bench.run("status")).contains("check.size");
+    bench.deploy("large", "");
+    eventually("the status has the warning", warns);
+    assert!(bench.agent.json("/v1/cluster/tasks")["tasks"][0]["check_warnings"].to_string().contains("Too large."));
+    bench.deploy("small", "");
+    eventually("the warning clears", || !warns());
 }
 
 #[test]
@@ -252,4 +283,15 @@ fn a_private_key_that_git_ignores_is_not_uploaded() {
     bench.sandbox.file("m/.terraformignore", "id_*");
     assert!(!stdout(&bench.deploy("one", "")).contains("id_ed25519"));
     assert_eq!(bench.device(), "one");
+
+    bench.sandbox.file(".gitignore", "id_*\n.env*\nsecrets.tf");
+    bench.sandbox.file("m/secrets.tf", "locals { password = \"planted\" }");
+    let added = stdout(&bench.deploy("one", ""));
+    fs::remove_file(bench.sandbox.path("m/secrets.tf")).unwrap();
+    for text in [added, stdout(&bench.deploy("one", ""))] {
+        assert!(text.contains("--- module/secrets.tf") && !text.contains("planted"), "{text}");
+    }
+    bench.sandbox.file("m/.env.prod", "PASSWORD=planted");
+    let refused = bench.run("task deploy -auto-approve -task-dir tasks");
+    assert!(!refused.status.success() && stderr(&refused).contains(".env.prod"), "{refused:?}");
 }

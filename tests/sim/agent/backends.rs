@@ -81,6 +81,7 @@ impl World {
             is_clustered: true,
             was_applied_in_other_cluster: false,
             creates_plan: true,
+            stops_if_denied: start.stops_if_search_denied,
         };
         let mut read = BTreeMap::new();
         let (from, mut workspace) = loop {

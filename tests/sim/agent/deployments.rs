@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::attempt::{self, PlanSource, SavedPlan, Verdict};
 use quorate_core::coordinator::{Deployment, OneOffResult, Plan};
+use quorate_core::plan::PlanEffect;
 use quorate_core::revision::{DeploymentRunKind, Digest};
 use quorate_core::task::{RunId, StartAttempt};
 
@@ -88,7 +89,14 @@ impl World {
                     self.fail("deployed plan", format!("{} applies a plan with other inputs or secrets", start.run));
                 }
             }
-            if Verdict::evaluate(start, assignment.deployment_role, applied, 0, false) == Verdict::DiffersFromPreview {
+            if Verdict::evaluate(
+                start,
+                assignment.deployment_role,
+                applied,
+                PlanEffect::Changes { destroy_count: 0 },
+                false,
+            ) == Verdict::DiffersFromPreview
+            {
                 self.stats.count("plans not as shown");
                 return false;
             }

@@ -6,6 +6,7 @@ use quorate_core::attempt::{self, PlanSource, Verdict};
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request};
 use quorate_core::definition::spec::ReviewSettings;
 use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::plan::PlanEffect;
 use quorate_core::records::PLAN;
 use quorate_core::records::plans::{self, PlanRecord};
 use quorate_core::state::holds::Replacement;
@@ -149,7 +150,7 @@ impl World {
                 true
             }
             review => {
-                Verdict::evaluate(start, None, "", 0, false) == Verdict::Apply
+                Verdict::evaluate(start, None, "", PlanEffect::Changes { destroy_count: 0 }, false) == Verdict::Apply
                     || review.covers(&plan_json(desired)) == Some(true)
             }
         };

@@ -30,7 +30,7 @@ struct ActiveRequest {
 fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (StateDecision, HoldChanges) {
     let (task, cause, index) = (call.task.clone(), HoldCause::from_call(&call), state::index_key(&call.task));
     let before = StateIndex::decode(values.get(&index).map(Vec::as_slice)).unwrap();
-    let content = state::required_content_key(&call, &before).and_then(|key| values.get(&key).cloned());
+    let content = state::required_content_keys(&call, &before).and_then(|key| values.get(&key).cloned());
     let fence =
         RUN.get(values, &task).map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
     let last_applied = before.left_by(quorate_core::records::applied::last_success(&task, values));

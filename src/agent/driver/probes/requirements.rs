@@ -111,6 +111,8 @@ impl RequirementsTracker {
             if last_inputs.replace(inputs) == last_inputs {
                 continue;
             }
+            // A member that executes delegated runs sees the other tasks only here.
+            self.runner.environment.secret_variables.add_tasks(&registry);
             let mut tasks = registry.expected_tasks();
             tasks.retain(|task| task.enabled);
             let scope = has_caught_up.then(|| self.scope(&tasks, &registry));

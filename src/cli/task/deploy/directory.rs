@@ -299,7 +299,7 @@ impl DirectoryDeployment<'_> {
             flags: self.flags,
             change: Change::Deploy,
             task: &task.spec.name,
-            upload_warning: task.upload_warning.as_deref(),
+            upload: Some(task),
         }
     }
 

@@ -49,12 +49,16 @@ impl Checkout {
 
 /// Returns the `files` under `dir` that Git ignores.
 pub(super) fn ignored_files(dir: &Path, files: &[String]) -> Vec<String> {
-    // Git aborts at the first path that goes through a symlink.
-    let has_no_symlink =
-        |file: &&String| !Path::new(file).ancestors().skip(1).any(|ancestor| dir.join(ancestor).is_symlink());
-    let input: String = files.iter().filter(has_no_symlink).flat_map(|file| [file.as_str(), "\0"]).collect();
-    let output = git(dir, &["check-ignore", "--stdin", "-z"], &input).unwrap_or_default();
-    output.split_terminator('\0').map(str::to_owned).collect()
+    // Git aborts at a path that goes through a symlink, so the link stands for the files behind it.
+    let known_path = |file: &str| {
+        let link =
+            Path::new(file).ancestors().skip(1).filter(|it| it.file_name().is_some() && dir.join(it).is_symlink());
+        link.last().map_or_else(|| file.to_owned(), |link| link.display().to_string())
+    };
+    let paths: Vec<String> = files.iter().map(|file| known_path(file)).collect();
+    let output = git(dir, &["check-ignore", "--stdin", "-z"], &paths.join("\0")).unwrap_or_default();
+    let ignored: BTreeSet<&str> = output.split_terminator('\0').collect();
+    files.iter().zip(paths).filter(|(_, path)| ignored.contains(path.as_str())).map(|(file, _)| file.clone()).collect()
 }
 
 /// Identifies the task directory at this absolute path. It may not exist, because Git removes empty directories.

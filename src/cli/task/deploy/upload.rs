@@ -14,6 +14,7 @@ use quorate_daemon::preflight::module_errors;
 use quorate_terraform::revision::{ModuleUpload, unused_private_files};
 
 use super::git;
+use super::ignored::IgnoredFiles;
 use crate::cli::color::clean;
 use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, print_stderr};
@@ -24,14 +25,15 @@ use crate::cli::task::warnings;
 const LISTED_MAX: usize = 200;
 
 /// A task that is ready to be sent.
-pub(super) struct PackedTask {
+pub(in crate::cli::task) struct PackedTask {
     /// The task definition, with local paths.
     pub(super) spec: TaskSpec,
     pub(super) request: DeployRequest,
     /// The result of [`warnings::files_not_uploaded`].
-    pub(super) upload_warning: Option<String>,
+    pub(in crate::cli::task) upload_warning: Option<String>,
     /// The module's files.
     files: Vec<String>,
+    pub(in crate::cli::task) ignored_files: IgnoredFiles,
 }
 
 impl PackedTask {
@@ -49,6 +51,7 @@ impl PackedTask {
             request: DeployRequest::default(),
             upload_warning: warnings::files_not_uploaded(task),
             files: Vec::new(),
+            ignored_files: IgnoredFiles::default(),
         };
         if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
             let excluded_files: Vec<PathBuf> = all_tasks.iter().flat_map(config_files).collect();
@@ -56,10 +59,12 @@ impl PackedTask {
                 let hint = "Relative paths are resolved from the current directory.";
                 Failure::with_exit(
                     Exit::Config,
-                    format!("unable to send the module {}\n{error}\n{hint}", clean(&directory)),
+                    format!("unable to send the module {}: {error}\n{hint}", clean(&directory)),
                 )
             })?;
-            check_files(&module)?;
+            let ignored = git::ignored_files(&module.root, &module.files);
+            check_files(&module, &ignored)?;
+            packed.ignored_files = IgnoredFiles::new(module.root.clone(), ignored);
             for error in module_errors(&task.spec) {
                 warnings::print_once(&format!("task {:?} cannot run: {error}", task.spec.name));
             }
@@ -96,21 +101,20 @@ fn config_files(task: &TaskFile) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Rejects a module with a file that is probably someone's private key. Otherwise prints the module's warnings.
-fn check_files(module: &ModuleUpload) -> Result<(), Failure> {
+fn check_files(module: &ModuleUpload, ignored: &[String]) -> Result<(), Failure> {
     let root = module.root.display();
-    let ignored = git::ignored_files(&module.root, &module.files);
     let failure = |reason: &str| {
         Failure::with_exit(Exit::Config, format!("unable to send the module {}\n{reason}", clean(&root.to_string())))
     };
-    let private = unused_private_files(&module.archive, &ignored).map_err(|error| failure(&error.to_string()))?;
+    let private = unused_private_files(&module.archive, ignored).map_err(|error| failure(&error.to_string()))?;
     if !private.is_empty() {
         return Err(failure(&format!(
-            "Git ignores these files, only their owner can read them, and the module does not use them: {private:?}\n\
+            "Git ignores these files, the module does not use them, and they look private: {private:?}\n\
              They would be copied to every agent. List them in .terraformignore in that directory. To send a file, name \
              it in the module, even in a comment."
         )));
     }
-    let ignored_warnings = ignored.into_iter().map(|file| {
+    let ignored_warnings = ignored.iter().map(|file| {
         format!("{file:?} in {root} is sent, although git ignores it: add it to .terraformignore to exclude it")
     });
     for warning in module.warnings.iter().cloned().chain(ignored_warnings) {

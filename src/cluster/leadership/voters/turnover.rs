@@ -108,10 +108,15 @@ pub(crate) fn count_tick(selection: &Selection<'_>, now: Now) -> Option<Put> {
 /// Returns the write that drops the members that returned or stayed, so that their next failure is reported.
 pub(crate) fn prune(selection: &Selection<'_>, now: Now) -> Option<Put> {
     let Selection { node, .. } = selection;
+    // A retired agent decides whether to stay only once it has seen its entry (`rejoin`).
+    let has_seen_entry = |Departure { member, is_retired, .. }: &Departure| {
+        !is_retired || !node.peers.is_voter_live(member) || selection.is_ready(member, now)
+    };
     let is_outdated = |entry: &Departure| {
         // In `alive` mode, a member that returns can become the leader without a voter change.
         entry.member.id == node.me.id
             || process_in_service(selection, &entry.member.id, now).is_some_and(|it| entry.is_outdated_by(it))
+                && has_seen_entry(entry)
     };
     let stored = node.acceptor.departures();
     let mut record = stored.entries.iter().any(is_outdated).then(|| stored.clone())?;

@@ -9,7 +9,7 @@ use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::registry::{DefinitionDiff, TasksByName};
 use crate::task::{ExecutorView, RunId, TaskList, TaskName, TaskReport};
-use crate::workspace::SearchWarnings;
+use crate::workspace::WorkspaceWarnings;
 
 /// The state of all tasks as of a decision whose writes are all committed.
 #[derive(Debug, Clone, Default)]
@@ -29,7 +29,7 @@ pub struct Snapshot {
     /// Plans that are awaiting a decision, or are decided but not yet applied, keyed by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Why tasks that started without a Terraform state may have one elsewhere.
-    pub search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    pub workspace_warnings: Arc<BTreeMap<TaskName, WorkspaceWarnings>>,
     /// The holds of deleted or renamed tasks whose last state is missing from their backend.
     pub removed_task_holds: BTreeMap<TaskName, Vec<Hold>>,
     /// The revisions of each task.

@@ -23,7 +23,7 @@ use crate::records::{self, Pause, Rename, TerraformRuns, Undecodable, Values};
 use crate::registry::{Agents, FilesReport, Reporters, Submission, TaskId, TaskRevision};
 use crate::revision::{DeploymentRunKind, ReviewedPlan, RevisionId};
 use crate::task::{RunId, RunKind, SavedHistory, TaskName};
-use crate::workspace::{SearchWarnings, Workspace};
+use crate::workspace::{Workspace, WorkspaceWarnings};
 
 /// State that exists only while this agent is the leader. Loaded from the registers during failover.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(crate) struct LeaderState {
     /// Where each task's Terraform state is stored, including for removed tasks.
     pub(crate) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
     /// The warnings in `workspaces` that no operator has dismissed.
-    pub(crate) search_warnings: Arc<BTreeMap<TaskName, SearchWarnings>>,
+    pub(crate) workspace_warnings: Arc<BTreeMap<TaskName, WorkspaceWarnings>>,
     /// See [`records::DENIED_SEARCH_DISMISSED`].
     pub(crate) is_denied_search_dismissed: bool,
     pub(crate) definitions: Definitions,

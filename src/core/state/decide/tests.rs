@@ -39,7 +39,7 @@ impl World {
     fn ask(&mut self, caller: StateCaller, request: StateRequest) -> StateResponse {
         let call = StateCall { task: "fw".into(), caller, request };
         let index = self.document();
-        let content = required_content_key(&call, &index).and_then(|key| self.registers.get(&key).cloned());
+        let content = required_content_keys(&call, &index).and_then(|key| self.registers.get(&key).cloned());
         let leadership = Leadership {
             leader: agent("a9"),
             epoch: Epoch(9),
@@ -105,6 +105,10 @@ fn info(id: &str) -> Vec<u8> {
 
 fn state(lineage: &str, serial: u64, text: &str) -> Vec<u8> {
     format!(r#"{{"version":4,"serial":{serial},"lineage":"{lineage}","text":"{text}"}}"#).into_bytes()
+}
+
+fn restore(version: u64) -> StateRequest {
+    StateRequest::Restore { version, force: Unencoded(false) }
 }
 
 /// A world with a lock `l` of run 1 in epoch 1 and one version, serial 5.
@@ -179,7 +183,7 @@ fn encrypted_states_are_stored_and_restored_byte_for_byte() {
     assert!(matches!(world.push(encrypted("", "pushed"), false), StateResponse::Conflict(_)));
     assert_eq!(world.push(encrypted("", "pushed"), true), StateResponse::Done);
     assert_eq!(world.current(), Some(encrypted("", "pushed")));
-    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 2 }), StateResponse::Done);
+    assert_eq!(world.ask(StateCaller::Operator, restore(2)), StateResponse::Done);
     assert_eq!(world.current(), Some(again));
 }
 
@@ -304,23 +308,48 @@ fn restoring_an_old_version_creates_a_new_version() {
     for serial in 6..=15 {
         world.put(token(1, 1), "l", state("a", serial, ""));
     }
-    let restore = StateRequest::Restore { version: 2 };
+    let request = restore(2);
     assert!(
-        matches!(world.ask(StateCaller::Operator, restore.clone()), StateResponse::Conflict(_)),
+        matches!(world.ask(StateCaller::Operator, request.clone()), StateResponse::Conflict(_)),
         "a run is in flight"
     );
     world.finish();
     // Version 2 is in the slot that the new version 12 takes: 12 % 10 == 2.
-    assert_eq!(world.ask(StateCaller::Operator, restore), StateResponse::Done);
+    assert_eq!(world.ask(StateCaller::Operator, request), StateResponse::Done);
     assert_eq!(world.current(), Some(state("a", 6, "")));
     assert_eq!(world.document().current, Some(12));
-    let response = world.ask(StateCaller::Operator, StateRequest::Restore { version: 99 });
+    let response = world.ask(StateCaller::Operator, restore(99));
     assert!(
         matches!(response, StateResponse::Invalid(why) if why.ends_with("available versions: 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"))
     );
     // Restoring the current version writes nothing.
-    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 12 }), StateResponse::Done);
+    assert_eq!(world.ask(StateCaller::Operator, restore(12)), StateResponse::Done);
     assert_eq!(world.document().latest_version, 12);
+}
+
+#[test]
+fn forgetting_a_resource_needs_force() {
+    let with_members = |serial: u64, ids: &[&str]| {
+        let instances: Vec<_> =
+            ids.iter().map(|id| serde_json::json!({"index_key": id, "attributes": {"id": id}})).collect();
+        let resources =
+            serde_json::json!([{"mode": "managed", "type": "pool", "name": "member", "instances": instances}]);
+        serde_json::json!({"version": 4, "serial": serial, "lineage": "a", "resources": resources})
+            .to_string()
+            .into_bytes()
+    };
+    let mut world = locked();
+    world.put(token(1, 1), "l", with_members(6, &["a"]));
+    world.put(token(1, 1), "l", with_members(7, &["a", "b"]));
+    world.finish();
+    for response in [world.push(with_members(8, &["a"]), false), world.ask(StateCaller::Operator, restore(2))] {
+        let expected = r#": pool.member["b"]. To forget them, use -force"#;
+        assert!(matches!(&response, StateResponse::Conflict(why) if why.ends_with(expected)), "{response:?}");
+    }
+    let forced = StateRequest::Restore { version: 2, force: Unencoded(true) };
+    assert_eq!(world.ask(StateCaller::Operator, forced), StateResponse::Done);
+    assert_eq!(world.ask(StateCaller::Operator, restore(3)), StateResponse::Done, "this only adds a resource");
+    assert_eq!(world.push(with_members(8, &["a"]), true), StateResponse::Done);
 }
 
 #[test]
@@ -331,7 +360,7 @@ fn deleted_state_can_be_restored() {
     assert_eq!(world.run(token(1, 1), StateRequest::Delete { lock_id: Some("l".to_owned()) }), StateResponse::Done);
     assert_eq!(world.put(token(1, 1), "l", state("b", 1, "")), StateResponse::Done, "a new life");
     world.finish();
-    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 1 }), StateResponse::Done);
+    assert_eq!(world.ask(StateCaller::Operator, restore(1)), StateResponse::Done);
     assert_eq!(world.current(), Some(state("a", 5, "")));
 }
 
@@ -467,7 +496,7 @@ fn calls_outside_the_rights_of_the_caller_are_refused() {
     let push = StateRequest::Push { content: state("a", 9, ""), force: true };
     for (caller, request) in [
         (run.clone(), push.clone()),
-        (run.clone(), StateRequest::Restore { version: 1 }),
+        (run.clone(), restore(1)),
         (run.clone(), StateRequest::DismissUnsaved),
         (run, StateRequest::Get { version: Some(1) }),
         (StateCaller::Agent(agent("a1")), push),
@@ -500,7 +529,7 @@ fn invalid_names_do_not_become_keys() {
     let push = StateRequest::Push { content: state("a", 1, ""), force: true };
     let call = StateCall { task: "fw/3".into(), caller: StateCaller::Operator, request: push };
     let StateDecision { response: answer, writes } =
-        decide(call, StateIndex::default(), None, None, None, &leadership, 0);
+        decide(call, StateIndex::default(), Contents::default(), None, None, &leadership, 0);
     assert!(matches!(answer, StateResponse::Invalid(_)) && writes.is_empty());
 }
 

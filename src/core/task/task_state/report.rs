@@ -20,10 +20,12 @@ const QUEUED: &str = "waiting for another run to finish. If runs hang, cancel on
 impl TaskState {
     /// Builds the task's status report.
     pub(in crate::task) fn report(&self, holds: &[Hold], next: Option<Next>, order: &RolloutOrder) -> TaskReport {
-        let (source, providers) = match &self.definition.spec.work {
-            Work::Command { argv } => (argv.join(" "), Vec::new()),
+        let (source, arguments, providers) = match &self.definition.spec.work {
+            Work::Command { argv } => {
+                (argv.first().cloned().unwrap_or_default(), argv.iter().skip(1).cloned().collect(), Vec::new())
+            }
             Work::Terraform(work) => {
-                (crate::definition::address::redact_credentials(&work.module), work.providers.clone())
+                (crate::definition::address::redact_credentials(&work.module), Vec::new(), work.providers.clone())
             }
         };
         let applied = self.history.saved().last_success.instances.as_ref();
@@ -38,6 +40,7 @@ impl TaskState {
             out_of_sync: self.out_of_sync.clone(),
             next,
             source,
+            arguments,
             providers,
             next_run: self.schedule.next,
             next_retry: self.schedule.next_retry.map(|next| next.wall),

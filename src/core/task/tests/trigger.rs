@@ -132,7 +132,7 @@ fn a_report_includes_the_task_source_providers_and_run_trigger() {
         variables: std::collections::BTreeMap::new(),
     });
     let mut world = World::idle_leader(vec![command("c"), TaskSpec { work: terraform, ..command("t") }]);
-    assert_eq!(world.report("c").source, "./render --all");
+    assert_eq!(world.report("c").source_with_arguments(), "./render --all");
     let report = world.report("t");
     assert_eq!((report.source.as_str(), report.providers), ("/modules/net", vec!["aws.east".to_owned()]));
     world.request("c").unwrap();

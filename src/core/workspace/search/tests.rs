@@ -214,6 +214,28 @@ fn a_record_is_dropped_with_its_state_only_after_a_search_that_saw_everything() 
 }
 
 #[test]
+fn a_denied_search_stops_only_a_task_without_a_state() {
+    use LocationContents::{Denied, Empty, Unreadable};
+    use SearchLocation::{Consul, ConsulKey, LegacyConsulPath};
+    let stop = |location| SearchDecision::Fail(SearchFailure::Denied(location));
+    let mut record = Workspace::default();
+    let mut inputs = SearchInputs { stops_if_denied: true, ..with_consul_block(&record) };
+    inputs.legacy_locations.push(LegacyConsulPath);
+    let found = |consul, key| [(Consul, consul), (ConsulKey, key), (LegacyConsulPath, Denied)];
+    assert_eq!(next(&inputs, &found(Denied, Denied)), stop(Consul));
+    assert_eq!(next(&inputs, &found(Empty, Denied)), stop(ConsulKey));
+    assert_eq!(next(&inputs, &found(Empty, Empty)), UseAfterReset, "most tokens cannot read the first release's path");
+    let dismissed = SearchInputs { stops_if_denied: false, ..inputs.clone() };
+    assert_eq!(next(&dismissed, &found(Denied, Denied)), UseAfterReset);
+    assert_eq!(next(&SearchInputs { cluster: ClusterStorage::Current, ..inputs }, &found(Denied, Denied)), Use);
+
+    // A validation has initialized the directory, and Consul is down.
+    record.warnings.missing_permission = Some("key:read".to_owned());
+    let inputs = SearchInputs { stops_if_denied: true, is_initialized: true, ..with_consul_block(&record) };
+    assert_eq!(next(&inputs, &found(Unreadable, Unreadable)), SearchDecision::Fail(SearchFailure::Unreadable(Consul)));
+}
+
+#[test]
 fn a_denied_search_is_repeated_until_the_task_has_its_own_state() {
     let mut record = Workspace::default();
     record.record_used(&BackendAccess::CLUSTER);
@@ -284,6 +306,7 @@ fn places<'a>(record: &'a Workspace, own: &BackendAccess, last: Option<&BackendA
         is_clustered: true,
         was_applied_in_other_cluster: false,
         creates_plan: true,
+        stops_if_denied: false,
     }
 }
 

@@ -23,15 +23,24 @@ impl<'a> Search<'a> {
         match decision {
             SearchDecision::Copy(_) => self.record.warnings = SearchWarnings::default(),
             SearchDecision::Use | SearchDecision::UseAfterReset => self.record_result()?,
-            _ => {}
+            _ => return Ok(decision),
         }
-        Ok(decision)
+        Ok(match self.findings.iter().find_map(|finding| finding.hidden_location()) {
+            Some(location) if self.inputs.stops_if_denied && !matches!(decision, SearchDecision::Copy(_)) => {
+                SearchDecision::Fail(SearchFailure::Denied(location))
+            }
+            _ => decision,
+        })
     }
 
     /// Notes what a search that copies nothing has left behind or could not see.
     fn record_result(&mut self) -> SearchResult<()> {
         if self.has_cts_state()? && !self.read(SearchLocation::RunBackend)?.is_some_and(|it| it.has_resources) {
             self.findings.push(Finding::Unimported);
+        }
+        if self.inputs.stops_if_denied {
+            // The run stops if the permission is still missing.
+            self.record.warnings.missing_permission = None;
         }
         let mut is_complete = !self.record.is_location_unknown && !self.was_migrated_out();
         if self.inputs.legacy_locations.contains(&SearchLocation::ConsulKey) {
@@ -48,7 +57,6 @@ impl<'a> Search<'a> {
                 LocationContents::Empty | LocationContents::State(_) => {}
             }
         }
-        // Most tokens cannot read the first release's path, and never had a state there.
         if self.findings.iter().any(|it| *it != Finding::Denied(SearchLocation::LegacyConsulPath)) {
             self.record.has_old_copies = Some(true);
         } else if is_complete {
@@ -79,7 +87,9 @@ impl<'a> Search<'a> {
     fn search_last_init_backend(&mut self) -> SearchResult {
         let is_cluster_backend = self.inputs.run_backend.is_cluster();
         // The run that initialized the directory has searched, but a permission may have been granted since.
+        let was_denied = self.inputs.stops_if_denied && self.record.warnings.missing_permission.is_some();
         if self.inputs.is_initialized
+            && !was_denied
             && !(is_cluster_backend && self.was_migrated_out() || self.can_import() && self.has_cts_state()?)
         {
             return Ok(SearchDecision::Use);
@@ -166,7 +176,7 @@ impl<'a> Search<'a> {
         Ok(!self.read(SearchLocation::RunBackend)?.is_some_and(|it| it.has_resources || it.is_same_or_newer(state)))
     }
 
-    /// Reads a location that may have a state. A denial is only reported, because most tokens need no access to it.
+    /// Reads a location that may have a state. A denial becomes a finding, because another location may have it.
     fn read_if_allowed(&mut self, location: SearchLocation) -> SearchResult<Option<&'a StateOutline>> {
         if self.contents.get(&location) == Some(&LocationContents::Denied) {
             self.findings.push(Finding::Denied(location));

@@ -7,8 +7,7 @@ use tracing::warn;
 
 use super::migration::StateMigration;
 
-const SEARCH_DENIED: &str =
-    "permission denied while checking Consul for a state left by CTS: the task starts without one";
+const SEARCH_DENIED: &str = "permission denied while checking Consul for a state left by CTS";
 const LEGACY_PATH_DENIED: &str =
     "permission denied while checking Consul for a state that an earlier release left at another path";
 
@@ -31,9 +30,9 @@ impl StateMigration<'_> {
             let text = match finding {
                 Finding::Denied(SearchLocation::LegacyConsulPath) => LEGACY_PATH_DENIED.to_owned(),
                 Finding::Denied(_) if std::mem::replace(&mut is_denial_reported, true) => continue,
-                Finding::Denied(_) => {
-                    let path = directory_backend.map_or_else(|| self.cts_path(), |it| consul_path(it).to_owned());
-                    record.update(|it| it.warnings.missing_permission = Some(read_permission(&path)));
+                Finding::Denied(location) => {
+                    let permission = self.missing_permission(location, previous_backend);
+                    record.update(|it| it.warnings.missing_permission = Some(permission));
                     SEARCH_DENIED.to_owned()
                 }
                 Finding::Unimported => {
@@ -51,6 +50,14 @@ impl StateMigration<'_> {
         }
         if let Some(text) = plan_warning.or_else(|| record.current().warnings.unimported_message(task)) {
             workspace.state_warning.get_or_init(|| format!("Warning: {text}"));
+        }
+    }
+
+    /// Names the permission that a search at this location was denied.
+    pub(super) fn missing_permission(&self, location: SearchLocation, previous_backend: Option<&Backend>) -> String {
+        match (location, previous_backend) {
+            (SearchLocation::Directory, Some(backend)) => read_permission(consul_path(backend)),
+            _ => read_permission(&self.cts_path()),
         }
     }
 

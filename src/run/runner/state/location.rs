@@ -4,6 +4,8 @@ use quorate_base::runtime;
 use quorate_core::attempt;
 use quorate_core::state::StateFile;
 use quorate_core::task::RunKind;
+use quorate_core::workspace::checks::CheckResults;
+use quorate_core::workspace::usage::StateUsage;
 use quorate_terraform::StepKind;
 use tracing::debug;
 
@@ -31,7 +33,8 @@ impl StateLocation<'_> {
     }
 
     /// Records the state's version and resources after a successful apply. On failure, the next apply records them.
-    pub(in crate::runner) async fn record_applied(&self) {
+    /// `planned_checks` replace those in the state if a plan had nothing to apply.
+    pub(in crate::runner) async fn record_applied(&self, planned_checks: Option<&CheckResults>) {
         let record = &self.0.workspace.record;
         if self.is_tracked()
             && !record.current().is_in_backend()
@@ -39,7 +42,17 @@ impl StateLocation<'_> {
         {
             record.update(|record| record.applied_version = summary.current);
         }
-        self.store_after(async { self.report_resources(self.read_applied_version().await?).await }).await;
+        self.store_after(async { self.report_contents(self.read_applied_version().await?, planned_checks).await })
+            .await;
+    }
+
+    /// Records which `check` blocks fail. On failure, the next apply or drift check records them.
+    pub(in crate::runner) async fn record_checks(&self, results: &CheckResults) {
+        let StateMigration { run, workspace, .. } = self.0;
+        let update = |usage: &mut StateUsage| usage.failed_checks.update(results, |text| run.mask().redact_text(text));
+        if let Err(error) = workspace.record.update_usage(run, update).await {
+            debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the results of checks");
+        }
     }
 
     /// Records the state version after a step that may have changed it. On failure, the next apply records it.
@@ -84,8 +97,13 @@ impl StateLocation<'_> {
         *run.exit_code.lock() = exit_code;
     }
 
-    /// Reports the state's resources for the first-run check on other agents. `pulled` is a backend's state.
-    async fn report_resources(&self, pulled: Option<Vec<u8>>) -> Result<(), AttemptError> {
+    /// Reports the state's resources for the first-run check on other agents, and its failed checks. `pulled` is a
+    /// backend's state.
+    async fn report_contents(
+        &self,
+        pulled: Option<Vec<u8>>,
+        planned_checks: Option<&CheckResults>,
+    ) -> Result<(), AttemptError> {
         let run = self.0.run;
         let mut content = match pulled {
             Some(content) => content,
@@ -94,7 +112,14 @@ impl StateLocation<'_> {
         if StateFile::read(&content).is_encrypted() {
             content = self.pull().await?;
         }
-        if let Some(resources) = runtime::spawn_blocking(move || StateFile::read(&content).resource_ids()).await {
+        let parse = move || (StateFile::read(&content).resource_ids(), CheckResults::parse(&content));
+        let (resources, checks) = runtime::spawn_blocking(parse).await;
+        if let Some(results) = planned_checks.or(checks.as_ref()) {
+            // The caller stores the record.
+            let redact = |text: &str| run.mask().redact_text(text);
+            self.0.workspace.record.update(|record| record.usage.failed_checks.update(results, redact));
+        }
+        if let Some(resources) = resources {
             run.authority.delegated_leases.report_applied_resources(run.start.run, resources).await;
         }
         Ok(())

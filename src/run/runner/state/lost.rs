@@ -1,5 +1,6 @@
-//! Tracks what a run may have lost: the changes of an apply that saved no state.
+//! Tracks what a run may have lost: the changes of an apply that saved no state, and creations without a response.
 
+use quorate_cluster::collections::Collect as _;
 use std::sync::atomic::Ordering;
 
 use quorate_core::resource_changes::{ResourceChange, ResourcesToCheck};
@@ -52,4 +53,19 @@ pub(in crate::runner) fn record_end(
     workspace.was_apply_killed.store(was_killed, Ordering::Relaxed);
     workspace.run.may_have_lost_changes.store(effects.may_have_lost_changes(end), Ordering::Relaxed);
     *workspace.effects() = effects;
+}
+
+/// Stores which creations of the latest apply process got no response, and which earlier ones it has settled.
+pub(in crate::runner) async fn record_creations(workspace: &WorkingDir<'_>) {
+    let run = workspace.run;
+    let redact = |address: &String| run.mask().redact_text(address);
+    let unanswered = workspace.effects().unanswered_creations().map(redact).collect_set();
+    if unanswered.is_empty() && workspace.record.usage().unanswered_creations.changes.is_empty() {
+        return;
+    }
+    let settled = workspace.effects().settled_resources().map(redact).collect_set();
+    if let Err(error) = workspace.record.update_usage(run, |usage| usage.record_creations(&settled, &unanswered)).await
+    {
+        debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the unanswered creations");
+    }
 }

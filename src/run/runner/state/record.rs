@@ -87,6 +87,17 @@ impl StateRecord {
         run.wait_for(self.send(run, record)).await?.map(drop)
     }
 
+    /// Stores only that a search was denied. A speculative plan does so too, because its error advises a dismissal.
+    pub(super) async fn store_denial(&self, run: &RunContext<'_>, permission: String) -> Result<(), AttemptError> {
+        let mut record = self.lock().stored.clone();
+        if record.warnings.missing_permission.replace(permission) != record.warnings.missing_permission {
+            let store = run.authority.delegated_leases.store_workspace(run.start.run, &record);
+            run.wait_for(store).await?.map_err(AttemptError::Interrupted)?;
+            self.lock().stored = record;
+        }
+        Ok(())
+    }
+
     async fn send_usage(&self, run: &RunContext<'_>) -> Result<Option<String>, AttemptError> {
         let mut record = self.lock().stored.clone();
         record.usage = self.usage();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::definition::address::redact_credentials;
-use quorate_core::hold::{Hold, Reason};
+use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::state::{StateFile, StateSummary, rename};
 use quorate_core::task::RunKind;
 use quorate_core::workspace::search::{
@@ -80,6 +80,13 @@ impl<'a> StateSearch<'a> {
         record.update(|record| *record = updated_record);
         let findings = search::findings(&inputs, &read_results);
         self.migrator.report(&findings, self.previous_backend.as_ref());
+        if self.migrator.run.start.stops_if_search_denied
+            && !matches!(decision, SearchDecision::Copy(_))
+            && let Some(location) = findings.iter().find_map(|finding| finding.hidden_location())
+        {
+            // A validation passes, but the next run must not take the directory that it initializes for a complete search.
+            self.store_denial(location).await?;
+        }
         let run_backend = inputs.run_backend;
         // Claim before copying, or two tasks could move their states to the same URL.
         if self.migrator.run.start.writes_state()
@@ -115,6 +122,13 @@ impl<'a> StateSearch<'a> {
             SearchDecision::Use if !self.has_changed_directory => Ok(Migration::default()),
             _ => self.migrator.migrate(None).await,
         }
+    }
+
+    /// Tells the leader that the search was denied at this location. Returns the missing permission.
+    async fn store_denial(&self, location: SearchLocation) -> Result<String, AttemptError> {
+        let StateMigration { run, workspace, .. } = self.migrator;
+        let permission = self.migrator.missing_permission(location, self.previous_backend.as_ref());
+        workspace.record.store_denial(run, permission.clone()).await.map(|()| permission)
     }
 
     /// The current state in the run's own backend.
@@ -162,6 +176,7 @@ impl<'a> StateSearch<'a> {
             is_initialized: self.is_initialized(),
             is_clustered: access.is_clustered,
             creates_plan: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform | RunKind::PushState),
+            stops_if_denied: run.start.stops_if_search_denied && run.start.kind != RunKind::Prepare,
         })
     }
 
@@ -426,6 +441,7 @@ impl<'a> StateSearch<'a> {
                 self.place_hold(&not_found_message(&start.task, &reason), false).await;
                 AttemptError::Failed(message)
             }
+            SearchFailure::Denied(location) => denial_error(&start.task, &self.store_denial(location).await?),
             SearchFailure::Unreadable(location) => AttemptError::Failed(error(location)),
             SearchFailure::InOtherCluster => other_cluster_error(self.migrator.run),
             SearchFailure::MigratedToUnknownLocation => moved_state_error(&start.task, &self.cluster_summary),
@@ -473,6 +489,15 @@ fn consul_denial(backend: &Backend, message: &str) -> Option<String> {
 /// `state pull` prints nothing if there is no state.
 fn non_empty(stdout: Vec<u8>) -> Option<Vec<u8>> {
     if stdout.trim_ascii().is_empty() { None } else { Some(stdout) }
+}
+
+fn denial_error(task: &str, permission: &str) -> AttemptError {
+    AttemptError::Failed(format!(
+        "the Consul token is missing {permission}, so the run cannot look for a Terraform state that CTS or a single \
+         agent left there, and could create its resources again. Grant the permission. {IMPORT_PERMISSIONS}. If there \
+         is no state to import, run `{}`, which also covers later tasks",
+        dismiss_command(task)
+    ))
 }
 
 fn shared_url_message(task: &str, other_task: &str) -> String {

@@ -127,7 +127,7 @@ fn an_unsaved_state_does_not_overwrite_an_operator_push() {
     let push = StateRequest::Push { content: with(2, &["a", "imported"]), force: false };
     assert_eq!(world.placed(StateCaller::Operator, push), [(Reason::LostApply, false)], "the push removes the lock");
     assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateResponse::Conflict(_)));
-    world.placed(StateCaller::Operator, StateRequest::Push { content: with(3, &[]), force: false });
+    world.placed(StateCaller::Operator, StateRequest::Push { content: with(3, &[]), force: true });
     assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateResponse::Conflict(_)), "\"a\" was removed");
 }
 
@@ -167,7 +167,7 @@ fn a_state_near_the_size_limit_adds_a_warning_and_one_above_it_adds_a_hold() {
     let mut world = World::new();
     world.finish();
     let sized = |serial, size| with(serial, &[&"x".repeat(size - with(serial, &[""]).len())]);
-    let push = |content| StateRequest::Push { content, force: false };
+    let push = |content| StateRequest::Push { content, force: true };
     assert_eq!(world.placed(StateCaller::Operator, push(sized(1, 799))), []);
     assert_eq!(world.placed(StateCaller::Operator, push(sized(2, 800))), [(Reason::StateNearLimit, false)]);
     for (size, reason) in [(1000, Reason::UnsavedState), (1001, Reason::StateTooLarge)] {
@@ -249,7 +249,7 @@ fn a_conflict_with_an_operator_a_restore_or_another_lineage_still_holds() {
         world.finish();
         world.restored = Epoch(restored);
         if is_edited {
-            world.ask(StateCaller::Operator, StateRequest::Push { content: with(3, &["c"]), force: false });
+            world.ask(StateCaller::Operator, StateRequest::Push { content: with(3, &["c"]), force: true });
         }
         let changes = world.deliver(run, content);
         assert!(matches!(&changes[..], [HoldChange::Place(hold)] if hold.blocks), "{changes:?}");
