@@ -84,6 +84,7 @@ const CORE: &[(&str, &[&str])] = &[
             "parts",
             "plan",
             "records",
+            "resource_changes",
             "revision",
             "rollout",
             "registry",

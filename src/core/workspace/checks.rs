@@ -21,16 +21,16 @@ pub struct CheckResults {
 #[serde(default)]
 struct Check {
     #[serde(flatten)]
-    in_state: Address,
-    address: Option<Address>,
+    in_state: CheckAddress,
+    address: Option<CheckAddress>,
     status: String,
     #[serde(alias = "objects")]
-    instances: Option<Vec<Instance>>,
+    instances: Option<Vec<CheckInstance>>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Address {
+struct CheckAddress {
     /// Preconditions and variable validations are listed too.
     #[serde(alias = "object_kind")]
     kind: String,
@@ -40,13 +40,13 @@ struct Address {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Instance {
+struct CheckInstance {
     failure_messages: Vec<String>,
-    problems: Vec<Problem>,
+    problems: Vec<CheckProblem>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-struct Problem {
+struct CheckProblem {
     message: String,
 }
 
@@ -75,7 +75,7 @@ impl FailedChecks {
     pub fn update(&mut self, results: &CheckResults, redact: impl Fn(&str) -> String) {
         let mut previous = std::mem::take(&mut self.0);
         for check in results.checks.iter().flatten() {
-            let Address { kind, to_display: address } = check.address.as_ref().unwrap_or(&check.in_state);
+            let CheckAddress { kind, to_display: address } = check.address.as_ref().unwrap_or(&check.in_state);
             let message = match check.status.as_str() {
                 _ if kind != "check" || self.0.len() == CHECKS_MAX => None,
                 "pass" => None,
