@@ -77,14 +77,14 @@ fn undisturbed(site: Site) {
     site.end();
 }
 
-/// Copies a directory with its subdirectories.
+/// Copies a directory with its subdirectories, and without the admin socket.
 fn copy(from: &std::path::Path, to: &std::path::Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in from.read_dir().unwrap() {
         let (entry, target) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
         if entry.is_dir() {
             copy(&entry, &target);
-        } else {
+        } else if entry.is_file() {
             std::fs::copy(&entry, &target).unwrap();
         }
     }

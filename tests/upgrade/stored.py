@@ -163,7 +163,9 @@ def shown(agent: Agent, paths: list[str]) -> dict[str, Any]:
 def differences(before: Any, now: Any, at: str) -> Iterator[str]:
     """What is lost or changed. New fields are fine."""
     if isinstance(before, dict) and isinstance(now, dict):
-        for key in sorted(before.keys() - NOT_STORED):
+        # The history of 0.9.0 and earlier also showed a changed command's arguments.
+        hidden = {"from", "to"} if before.get("name") == "command" else set()
+        for key in sorted(before.keys() - NOT_STORED - hidden):
             yield from differences(before[key], now.get(key, "(absent)"), f"{at} {key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for number, pair in enumerate(zip(before, now, strict=True)):

@@ -8,12 +8,11 @@ use super::super::view::View;
 
 /// Renders the resources that a hold or warning lists, if any.
 pub(super) fn render_hold(hold: &HoldBody, view: View) -> String {
-    match &hold.run {
-        Some(run) if !hold.resources.is_empty() => {
-            format!("\nRun {} may have changed:\n{}", clean(run), render(&hold.resources, hold.more_resources, 0, view))
-        }
-        _ => String::new(),
+    if hold.resources.is_empty() {
+        return String::new();
     }
+    let author = hold.run.as_ref().map_or_else(|| "Earlier runs".to_owned(), |run| format!("Run {}", clean(run)));
+    format!("\n{author} may have changed:\n{}", render(&hold.resources, hold.more_resources, 0, view))
 }
 
 /// Renders one indented line per resource, plus a count of those that are not listed.

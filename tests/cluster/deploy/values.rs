@@ -224,7 +224,9 @@ fn only_an_administrator_gets_the_values_of_variables() {
         bench.sandbox.file("t.hcl", task(value, ""));
         bench.ok(&format!("task deploy {socket} -auto-approve -task-file t.hcl"));
     }
-    assert!(stdout(&bench.ok(&format!("task show {socket} -json t"))).contains("planted-2"));
+    let mut curl = std::process::Command::new("curl");
+    curl.arg("--unix-socket").arg(bench.sandbox.path("quorate-data/admin.sock")).arg("http://localhost/v1/tasks/t");
+    assert!(stdout(&curl.output().unwrap()).contains("planted-2"));
     assert!(!stdout(&bench.ok(&format!("task history {socket} t"))).contains("planted"));
     for path in ["/v1/tasks", "/v1/tasks/t?hcl=true", "/v1/tasks/t/history?diff=true"] {
         let body = bench.agent.json(path).to_string();
