@@ -183,6 +183,7 @@ fn with_providers(machine: LocalSettings, terraform: &quorate_terraform::Setting
             required: required.collect_map(),
             blocks: blocks.clone().map(Provider::id).collect_set(),
         },
+        addresses: terraform.addresses(),
         auto_commit_providers: blocks.filter(|block| block.flag("auto_commit")).map(Provider::id).collect_set(),
         ..machine
     }

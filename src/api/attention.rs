@@ -60,7 +60,8 @@ pub fn problems(inputs: AttentionInputs<'_>, now: Timestamp) -> Vec<ProblemBody>
     match tasks {
         Ok(tasks) => {
             problems.extend(members::differing_files(tasks));
-            problems.extend(members::differing_modules(cluster, &tasks.tasks));
+            problems.extend(members::held_back_files(tasks));
+            problems.extend(members::differing_modules(cluster, tasks));
             problems.extend(sources::problems(tasks));
             problems.extend(states::search_problems(tasks));
             problems.extend(states::removed_task_problems(tasks));

@@ -58,8 +58,8 @@ pub use self::access::{
 pub use self::advice::{AdviceBody, StepBody, StepEffect, WhenBody};
 pub use self::attention::{AttentionBody, AttentionKind, ProblemBody, Severity, Subject};
 pub use self::deployments::{
-    BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
-    SentModule, TaskDirectoryBody, TaskHistory,
+    BatchBody, ChangeOutcome, CommitBody, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, HeldBackFiles,
+    LatestCommit, ListedRevision, RecordCommitRequest, RevisionNote, SentModule, TaskDirectoryBody, TaskHistory,
 };
 pub use self::enums::{ActivityState, RevisionStatus, RunState, SyncState};
 pub use self::errors::{ErrorBody, ErrorCause, ErrorCode, Failure};
@@ -375,6 +375,12 @@ pub struct ClusterTasksBody {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(with = "BTreeMap<String, BTreeMap<String, String>>"))]
     pub differences: BTreeMap<String, BTreeMap<String, OpenEnum<DefinitionDiff>>>,
+    /// Why the leader's files have no effect, by task. `quorate task deploy NAME` selects them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub held_back_files: BTreeMap<String, HeldBackFiles>,
+    /// The latest commit of each task directory. Absent below cluster version 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits: Option<Vec<LatestCommit>>,
     /// The cluster pause, if one is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseBody>,
@@ -704,9 +710,12 @@ pub struct Reloaded {
     pub removed: Vec<String>,
     /// Tasks that are in the configuration files but were deleted at runtime.
     pub still_deleted: Vec<String>,
+    /// Tasks whose new edit on the leader has no effect, because an operator deployed, rolled back or deleted them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unapplied: Vec<String>,
     /// The number of the revision that each added or changed task has now.
     pub revisions: BTreeMap<String, u64>,
-    /// Tasks with a pending change on this agent, each with the agents that are missing the change.
+    /// Tasks that do not use this agent's files, each with the voters that have other files.
     pub waiting: BTreeMap<String, Vec<String>>,
     /// On a follower: how its configuration files differ from the leader's.
     #[cfg_attr(test, schemars(with = "BTreeMap<String, String>"))]

@@ -25,6 +25,7 @@ pub(super) mod inventories;
 pub(super) mod keyring;
 pub(super) mod manual;
 pub(super) mod members;
+pub(super) mod ownership;
 pub(super) mod patch;
 pub(super) mod pause;
 pub(super) mod peers;

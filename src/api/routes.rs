@@ -40,7 +40,7 @@ use super::handlers::{
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
     tokens, upgrade,
 };
-use super::handlers::{explain, instances, programs, run_list, state_resources, wait};
+use super::handlers::{explain, instances, ownership, programs, run_list, state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 
@@ -215,6 +215,16 @@ routes! {
             .body::<DeployRequest>()
             .responds::<DeploymentBody>(200, "The plan, or what was deployed.")
             .errors(&[404, 409, 500]);
+    POST "/v1/cluster/commits", RECORD_COMMIT => leader async ownership::record_commit, ADMIN,
+        [audit("cluster.record-commit", Details::None)] =>
+        describe("recordCommit", "Record the latest commit of a task directory (not in CTS)")
+            .about(
+                "`quorate task deploy -task-dir` sends this before it changes anything. Returns 409 if the \
+                 directory has a newer commit, or the cluster version is below 14. Needs the admin role for every \
+                 task that was deployed from the directory.")
+            .body::<RecordCommitRequest>()
+            .responds::<LatestCommit>(200, "The commit is the directory's latest.")
+            .errors(&[409]);
     POST "/v1/tasks/{name}/rollback", ROLL_BACK_TASK => leader async deploy::rollback, ADMIN_TASK,
         [slashes, audit("task.rollback", Details::Revisions), inspects(Inspection::OnRequest)] =>
         describe("rollBackTask", "Roll back a task to an earlier revision (not in CTS)")

@@ -25,7 +25,17 @@ pub(super) fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let value = client.call(RELOAD);
     let value = value.map_err(|error| Failure::new(format!("unable to reload\n{error}")))?;
     let body: Body = client.deserialize(&value)?;
-    print_stdout(&if args.json { pretty(&value) } else { render(&body) })
+    print_stdout(&if args.json { pretty(&value) } else { render(&body) })?;
+    if body.unapplied.is_empty() {
+        return Ok(());
+    }
+    let commands: Vec<String> = body.unapplied.iter().map(|task| format!("quorate task deploy {task}")).collect();
+    Err(Failure::new(format!(
+        "the edit of {} was not applied, because a deployment, rollback or deletion lasts until every voter's files match \
+         it\nEverything else was reloaded. To use the leader's files instead, run:\n{}",
+        body.unapplied.join(", "),
+        commands.join("\n")
+    )))
 }
 
 fn render(body: &Body) -> String {
@@ -58,7 +68,9 @@ fn render(body: &Body) -> String {
             format!("there is no `terraform_provider` block for {}. {MISSING_BLOCK_ADVICE}", blocks.join(", "));
         lines.push(format!("    waits: {}", clean(&format!("the new definition of task {task}: {reason}"))));
     }
-    let is_explained = |task: &String| body.needs_version.contains_key(task) || body.needs_provider.contains_key(task);
+    let is_explained = |task: &String| {
+        body.unapplied.contains(task) || body.needs_version.contains_key(task) || body.needs_provider.contains_key(task)
+    };
     for (task, agents) in body.waiting.iter().filter(|(task, _)| exists(task) && !is_explained(task)) {
         let missing_note = if agents.is_empty() {
             String::new()

@@ -29,6 +29,10 @@ pub enum Feature {
     PerService,
     /// Messages between agents have a field for each cause that the receiver decides by.
     TypedCauses,
+    /// The cluster records the latest commit of each task directory.
+    DirectoryCommits,
+    /// An agent does not run a task with a provider address that the task has left.
+    RetiredAddresses,
 }
 
 impl Feature {
@@ -37,7 +41,7 @@ impl Feature {
         match self {
             Self::OrderOnly => 12,
             Self::PerService => 13,
-            Self::TypedCauses => 14,
+            Self::TypedCauses | Self::DirectoryCommits | Self::RetiredAddresses => 14,
         }
     }
 
@@ -47,6 +51,8 @@ impl Feature {
             Self::OrderOnly => "`order_only = true`",
             Self::PerService => "`per_service = true`",
             Self::TypedCauses => "a message with a typed cause",
+            Self::DirectoryCommits => "recording a directory's commit",
+            Self::RetiredAddresses => "retiring a provider address",
         }
     }
 }

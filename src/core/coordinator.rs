@@ -39,6 +39,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
+pub use self::definitions::commits::CommitRequest;
 pub use self::definitions::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 pub use self::definitions::local_process;
 pub use self::definitions::revisions::RequiredReads;

@@ -21,6 +21,13 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct UnknownFields(BTreeMap<String, serde_json::Value>);
 
+impl UnknownFields {
+    /// Drops a field that only an earlier release uses. Returns whether the record had it.
+    pub fn remove(&mut self, key: &str) -> bool {
+        self.0.remove(key).is_some()
+    }
+}
+
 /// Whether a field has its default value and can be omitted.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

@@ -99,8 +99,10 @@ pub const APPROVAL: Record<plans::ApprovalDecision> = Record::json("approval/").
 pub const PLAN_BASIS: Record<plans::PlanBasis> = Record::json("plan-basis/").owned_by(Owner::Task);
 /// A task revision, keyed by task name, task identity and revision number.
 pub const TASK_REVISION: Record<registry::TaskRevision> = Record::json("task-revision/");
-/// The agents that have reported their configuration files.
+/// What leaders have learned from the agents' configuration files.
 pub const REPORTERS: Record<registry::Reporters> = Record::json("file-reports");
+/// The latest commit of a task directory, keyed by the directory's hash.
+pub const DIRECTORY_COMMIT: Record<registry::DirectoryCommit> = Record::json("directory-commit/");
 /// One layer of a module's files. Not loaded when an agent becomes the leader.
 pub const REVISION_CONTENT: Record<RevisionContent> = Record::binary("revision-content/").owned_by(Owner::Task);
 /// The revision and inputs of a module's last successful apply. Not loaded when an agent becomes the leader.
@@ -203,6 +205,7 @@ const CURRENT: &[Register] = &[
     PLAN_BASIS.register,
     TASK_REVISION.register,
     REPORTERS.register,
+    DIRECTORY_COMMIT.register,
     HOLDS.register,
     BASELINE.register,
     WORKSPACE.register,

@@ -2,7 +2,7 @@
 //!
 //! A [`TaskRevision`] is a task's complete definition, and is never merged with another. The [`TaskRegistry`] stores
 //! revisions, and each agent completes them with its own paths and secrets ([`local_settings`]). A new revision comes from an
-//! operator ([`submissions`]) or from a change to the configuration files. [`Adoption`] decides when file changes take
+//! operator ([`submissions`]) or from a change to the configuration files. [`Ownership`] decides when file changes take
 //! effect, and the [`Reconciler`] applies its decisions to the registry.
 //!
 //! Only the leader modifies the registry. It persists each [`RegistryChange`] and notifies the scheduler.
@@ -10,6 +10,7 @@
 //! `records::tasks` defines the registers, `coordinator` replicates them, and `task` runs the tasks.
 
 mod absence;
+mod addresses;
 mod adoption;
 mod candidates;
 mod comparison;
@@ -20,6 +21,7 @@ mod migration;
 mod module_copy;
 mod module_scans;
 mod overrides;
+mod ownership;
 mod provider_blocks;
 mod reconciler;
 mod record;
@@ -38,10 +40,7 @@ use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::absence::Absence;
-pub use self::adoption::{
-    Adoption, AdoptionEffect, Agents, Decision, Files, FilesReport, IgnoreReason, PendingChanges, ReporterRole,
-    Reporters,
-};
+pub use self::adoption::{Adoption, Agents, FilesReport, HeldBack, Reporters};
 pub use self::comparison::{DefinitionDiff, FilesComparison};
 use self::index::RegistryIndex;
 pub use self::local_config::LocalConfig;
@@ -51,15 +50,17 @@ pub use self::local_settings::{
 pub use self::module_copy::{LoadedConfig, ModuleScan, ModuleScanRequest, ModuleScans, PendingReloadBehavior};
 use self::overrides::Setting;
 pub use self::overrides::{SettingDigests, apply_agent_overrides};
+pub use self::ownership::{Files, Ownership};
 pub use self::provider_blocks::MISSING_BLOCK_ADVICE;
 pub use self::reconciler::Reconciler;
 pub use self::record::{Hash, RuntimeChange, StoredSchedule, TaskId, TaskOrigin, TaskRecord, hash, is_hash_of};
-pub use self::repository::TaskDirectory;
+pub use self::repository::{Commit, DirectoryCommit, TaskDirectory};
 pub use self::rollback::RevisionOutcome;
 pub use self::submissions::{Source, Submission};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
 use crate::definition::TaskSpec;
+pub use crate::definition::provider_addresses::{ProviderAddresses, RetiredAddress};
 use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rules::{Rule, Rules};
 use crate::task::{TaskName, definition_features};
@@ -132,6 +133,12 @@ pub enum RegistryError {
          match its `run_on`. {MISSING_BLOCK_ADVICE}"
     )]
     MissingExecutorBlock(TaskName, String),
+    /// A pipeline sent an edit of a task that was rolled back.
+    #[error(
+        "task '{0}' was rolled back, and its files still differ from that revision. Revert the change in the directory \
+         first, or deploy the task with -task-file"
+    )]
+    RolledBack(TaskName),
     /// Another revision was submitted since the plan.
     #[error("task '{0}' has been changed or deleted since the plan: plan it again")]
     Superseded(TaskName),
@@ -148,6 +155,9 @@ pub struct ReloadDiff {
     pub removed: Vec<TaskName>,
     /// Tasks that are in the configuration files but were deleted at runtime, and remain deleted.
     pub still_deleted: Vec<TaskName>,
+    /// Tasks whose new edit on the leader has no effect, because an operator owns them.
+    #[serde(skip)]
+    pub unapplied: Vec<TaskName>,
     /// The new revision number of each added or changed task.
     pub revisions: BTreeMap<TaskName, u64>,
     /// The tasks whose files on this agent are not in effect, each with the agents that are missing those files.
@@ -370,17 +380,6 @@ impl TaskRegistry {
         self.version += 1;
     }
 
-    /// Like [`Self::edit`] for the pending changes, but does not copy an unchanged task. A failover calls this for
-    /// every task.
-    fn set_pending_changes(&mut self, name: &TaskName, timestamp: i64, pending_changes: PendingChanges) {
-        let task = self.entry(name);
-        if task.record.pending_changes != pending_changes
-            || task.desired().is_some_and(|it| !task.record.matches_schedule(&it.spec))
-        {
-            self.edit(name, timestamp, |task| task.record.pending_changes = pending_changes);
-        }
-    }
-
     /// Replaces a task without queuing a change. An empty task is removed.
     pub(crate) fn set_stored(&mut self, name: &TaskName, task: Task) {
         let before = self.entry(name);
@@ -430,10 +429,10 @@ impl TaskRegistry {
     }
 }
 
-/// Returns the per-agent overrides that apply to a revision. A command that an operator deployed or rolled back to is
+/// Returns the stored per-agent overrides that apply to a revision. A command that an operator deployed or rolled back to is
 /// the same on every agent. `run_env` comes only from configuration files, so neither operation affects it.
 fn agent_overrides_of(revision: &TaskRevision, record: &TaskRecord) -> Vec<[u8; 16]> {
     let is_manual = matches!(revision.cause, RevisionCause::Deploy | RevisionCause::Rollback);
     let settings: &[Setting] = if is_manual { &[Setting::EnvNames] } else { &Setting::ALL };
-    record.pending_changes.agent_overrides().hashes(settings)
+    record.ownership.agent_overrides().hashes(settings)
 }

@@ -16,7 +16,7 @@
 mod digest;
 mod layer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
@@ -357,8 +357,6 @@ pub struct PackedModule {
     pub content: RevisionContent,
     /// The files of the task's own package.
     pub file_hashes: FileHashes,
-    /// The documents, backups and dotfiles that the module does not use, in this listing or an earlier one.
-    pub unused: BTreeSet<String>,
     /// See [`ModuleSnapshot::module_hash`].
     pub module_hash: Option<(Digest, Digest)>,
 }

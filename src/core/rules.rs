@@ -77,12 +77,20 @@ pub enum Rule {
     RestoreComparesFiles,
     /// A deployment applies the plan that it showed (T10).
     DeploymentAppliesPlan,
-    /// An earlier file edit does not undo a deployment or rollback (T11).
-    RevisionClosesPendingChanges,
+    /// Files do not undo a deployment, rollback or deletion (T11).
+    OperatorOwnsTask,
     /// Reading a module also checks the configuration on disk (T12).
     FilesAreReadTogether,
-    /// An agent that regains its vote reports its files as a new machine does (T13).
-    LostVoteEndsReports,
+    /// Files that were replaced do not take effect just because the remaining voters have them (T13).
+    OutdatedFilesAreIgnored,
+    /// Files stay outdated until every voter, even one that is down, has had the newer ones (T14).
+    AllVotersSettle,
+    /// A voter that fails during a change is still needed for it (T15).
+    DeathIsNoAgreement,
+    /// A voter that was down before a change is needed once it has returned (T16).
+    ReturningVoterIsNeeded,
+    /// The files own a task again only when those of every voter match the revision (T17).
+    AllVotersEndOwnership,
     /// A plan is applied only with the inputs that it was generated for, even if its fingerprint is unknown.
     PlanIsBoundToInputs,
     /// A task is out of sync if its condition's data changed since its last successful run.

@@ -27,6 +27,10 @@ pub struct TasksSnapshot {
     pub specs: TaskList<TaskSpec>,
     /// Agents whose files define tasks differently from the leader's.
     pub differences: BTreeMap<MemberId, BTreeMap<TaskName, DefinitionDiff>>,
+    /// Why the leader's files have no effect, by task.
+    pub held_back_files: Arc<BTreeMap<TaskName, registry::HeldBack>>,
+    /// The latest commit of each task directory. `None` if the cluster version does not allow them.
+    pub commits: Option<Vec<registry::DirectoryCommit>>,
     /// The state of each source that a task uses.
     pub sources: BTreeMap<SourceId, SourceReport>,
     /// Runs that appear in no task report: inspections, and the first run of a task that is being created.

@@ -9,9 +9,15 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use quorate_cluster::collections::Sort as _;
+use quorate_base::secret::is_secret_name;
+use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_core::definition::address::AddressParts;
+use quorate_core::definition::provider_addresses::ProviderAddresses;
 use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::revision::Digest;
 use serde_json::{Map, Value};
+
+use crate::template::is_template;
 
 /// `driver "terraform"` and all `terraform_provider` blocks. The default is for a configuration without them.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -82,6 +88,16 @@ impl Provider {
         !self.args.is_empty() || !self.task_env.is_empty()
     }
 
+    /// Hashes each argument and `task_env` entry that looks like a literal address, without its credentials.
+    fn addresses(&self) -> BTreeMap<String, Digest> {
+        let env = self.task_env.iter().map(|(name, text)| (name, Value::from(text.as_str())));
+        let mut addresses = BTreeMap::new();
+        for (name, value) in self.args.iter().map(|(name, value)| (name, value.clone())).chain(env) {
+            add_addresses(name, &value, &mut addresses);
+        }
+        addresses
+    }
+
     /// Returns the name used in a task's `providers` list: `name` or `name.alias`.
     pub fn id(&self) -> String {
         match &self.alias {
@@ -91,10 +107,35 @@ impl Provider {
     }
 }
 
+/// Adds the addresses in one argument. Those of a nested block are named like `update.server`.
+fn add_addresses(path: &str, value: &Value, addresses: &mut BTreeMap<String, Digest>) {
+    let name = path.rsplit('.').find(|key| key.parse::<usize>().is_err()).unwrap_or(path);
+    let is_address =
+        ["addr", "host", "url", "endpoint", "server"].iter().any(|word| name.to_lowercase().contains(word));
+    match value {
+        Value::Object(block) => {
+            block.iter().for_each(|(key, it)| add_addresses(&format!("{path}.{key}"), it, addresses));
+        }
+        Value::Array(items) => {
+            items.iter().enumerate().for_each(|(index, it)| add_addresses(&format!("{path}.{index}"), it, addresses));
+        }
+        Value::String(text) if is_address && !is_secret_name(name) && !is_template(text) => {
+            let AddressParts { scheme, location, .. } = AddressParts::split(text);
+            addresses.insert(path.to_owned(), Digest::of(&(scheme, location)));
+        }
+        _ => {}
+    }
+}
+
 impl Settings {
     /// Returns the provider instance with this ID, if configured.
     pub fn provider(&self, id: &str) -> Option<&Provider> {
         self.providers.iter().find(|provider| provider.id() == id)
+    }
+
+    /// Returns the literal addresses of all provider blocks.
+    pub fn addresses(&self) -> ProviderAddresses {
+        ProviderAddresses(self.providers.iter().map(|provider| (provider.id(), provider.addresses())).collect_map())
     }
 
     /// Returns these settings with only the provider blocks that the given tasks list.
@@ -130,5 +171,28 @@ impl Settings {
             settings
         };
         normalized(self) == normalized(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_literal_addresses_are_compared_and_without_their_credentials() {
+        let addresses = |login: &str, host: &str| {
+            let args = json!({
+                "url": format!("https://{login}:pw@{host}/api"), "update": [{"Server": host}], "username": login,
+                "hostname": "{{ env \"FW\" }}", "host_key": login,
+            });
+            let task_env = [("BIGIP_HOST".to_owned(), host.to_owned())].into();
+            Provider { args: args.as_object().unwrap().clone(), task_env, ..Provider::default() }.addresses()
+        };
+        let first = addresses("a1", "old");
+        assert_eq!(first.keys().collect::<Vec<_>>(), ["BIGIP_HOST", "update.0.Server", "url"]);
+        assert_eq!(first, addresses("a2", "old"));
+        assert!(addresses("a1", "new").iter().all(|(name, value)| first[name] != *value));
     }
 }

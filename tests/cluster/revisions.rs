@@ -60,12 +60,16 @@ fn only_an_edit_on_the_leader_or_an_upgrade_changes_the_revision() {
     site.start(0);
     site.wait_leader(0, &[0, 1, 2]);
     let restarted = run(&site);
-    assert_eq!(made(&site), ["ams", "edited", "first", "new", "old", "while_stopped"], "it led when it was stopped");
+    assert_eq!(made(&site).len(), 5, "a restart of only the leader applies no edit");
+    assert!(site.command(2, &["task", "deploy", "-auto-approve", "net"]).status.success());
+    assert_eq!(made(&site), ["ams", "edited", "first", "new", "old", "while_stopped"]);
+    let selected = run(&site);
+    assert_ne!(selected, restarted);
 
     put(&site[0].dir.join("module/broken.tf"), "output \"x\" { value = var.unknown }");
     assert!(site.command(0, &["reload"]).status.success());
     eventually("the candidate is rejected", || task(&site, 2)["sync"]["reason"]["name"] == "revision-rejected");
-    assert_eq!((run(&site), made(&site).len()), (restarted, 6), "the current revision serves");
+    assert_eq!((run(&site), made(&site).len()), (selected, 6), "the current revision serves");
     let refused = site[2].ask("POST", &format!("/v1/tasks/net/upgrade?revision={}", first.as_str().unwrap()), LIMIT);
     assert_eq!(refused.unwrap().status, 409);
     site.end();
@@ -144,7 +148,11 @@ fn editing_an_outdated_module_copy_does_not_revert_the_revision() {
     assert_eq!(run(&site), edited);
     put(&site[1].dir.join("module/README.md"), "a note");
     assert_eq!(run(&site), edited);
-    site[1].wait_log("\"module/main.tf\" is older than the revision");
+    site[1].wait_log("the module's edit has no effect");
+    assert!(status(&site).to_string().contains("quorate task deploy net"));
+    fs::remove_file(site[1].dir.join("module/README.md")).unwrap();
+    write(&site, 1, "2");
+    assert_eq!(run(&site), edited);
     write(&site, 1, "3");
     assert_ne!(run(&site), edited);
     assert_eq!(made(&site), ["1", "2", "3"]);
@@ -208,13 +216,13 @@ fn a_combined_module_and_config_change_is_applied_atomically_and_stays_rolled_ba
     }
     site.shape.more.push_str("\nwarn_behind = \"1h\"\n");
     site.configure(0);
-    assert!(site.command(0, &["reload"]).status.success());
+    assert_eq!(site.command(0, &["reload"]).status.code(), Some(11));
     assert_eq!(run(&site), first);
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit"]);
     let shown = task(&site, 2);
     assert!(shown["files_rolled_back"] == true && shown["events"][0]["revision_number"] == 3, "{shown}");
     let status = String::from_utf8(site.command(2, &["status"]).stdout).unwrap();
-    assert!(status.contains("rolled-back") && !status.contains("task deploy"), "{status}");
+    assert!(status.contains("rolled back") && status.contains("task deploy net"), "{status}");
     let history: Value = site[2].get("/v1/tasks/net/history").unwrap().json();
     assert_eq!(history["revisions"][0]["outcome"], "succeeded");
 
@@ -410,7 +418,7 @@ fn a_disabled_task_with_an_invalid_candidate_can_be_enabled() {
 }
 
 #[test]
-fn an_edit_after_a_rollback_is_planned_and_applied_with_the_config_file_variables() {
+fn a_module_edit_after_a_rollback_waits_until_an_operator_selects_the_files() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();
     check_out(&site, 5, "kbit", "");
@@ -418,13 +426,77 @@ fn an_edit_after_a_rollback_is_planned_and_applied_with_the_config_file_variable
     assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
     check_out(&site, 5, "Mbit", "");
     let inspected = site.command(0, &["task", "inspect", "net"]);
-    assert!(test_support::stdout(&inspected).contains("\"5Mbit\""), "{inspected:?}");
-    assert!(succeeds(&["task", "run", "-wait", "net"]));
+    assert!(inspected.status.success() && !test_support::stdout(&inspected).contains("Mbit"), "{inspected:?}");
+    assert!(succeeds(&["task", "run", "-wait", "net"]) && succeeds(&["task", "upgrade", "-auto-approve", "net"]));
+    assert_eq!(made(&site), ["5000kbit", "5000kbit", "5kbit"]);
+    assert!(succeeds(&["task", "deploy", "-auto-approve", "net"]));
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit", "5kbit"]);
 
     check_out(&site, 5, "Mbit", "typo {");
     assert!(succeeds(&["pause"]) && succeeds(&["reload"]) && !succeeds(&["task", "inspect", "net"]));
     assert_ne!(task(&site, 0)["sync"]["reason"]["name"], "revision-rejected", "an inspection changes nothing");
+    site.end();
+}
+
+#[test]
+fn a_scheduled_time_applies_an_edit_of_the_module() {
+    let mut site = Site::new(1, "calm", "1h", Vec::new());
+    let write = |site: &Site, text: &str| {
+        let module = format!("variable \"services\" {{}}\n{}", resource(site, "it", text));
+        put(&site[0].dir.join("module/main.tf"), &module);
+    };
+    site.shape.more = r#"inventory "site" { command = ["echo", "[]"] }
+        task {
+          name = "net"  module = "./module"
+          condition "schedule" { cron = "*/2 * * * * * *" }
+          module_input "services" { inventory = "site"  names = ["web"] }
+        }"#
+    .into();
+    write(&site, "1");
+    site.bootstrap();
+    site[0].wait_log("scheduled task triggered but had no changes");
+    write(&site, "2");
+    eventually("the edit is applied", || made(&site) == ["1", "2"]);
+    site.end();
+}
+
+#[test]
+fn a_leader_with_a_retired_provider_address_does_not_run_the_task() {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let configure = |site: &mut Site, address: &str| {
+        site.shape.more = format!(
+            "terraform_provider \"terraform\" {{ task_env {{ DEVICE_HOST = \"{address}\" }} }}\n\
+             task {{ name = \"net\" module = \"{}/module\" providers = [\"terraform\"] }}",
+            site.path().display()
+        );
+    };
+    let module = resource(&site, "it", "$DEVICE_HOST").replacen("\"$DEVICE_HOST\"", "uuid()", 1);
+    put(&site.path().join("module/main.tf"), &format!("variable \"services\" {{}}\n{module}"));
+    configure(&mut site, "old");
+    site.bootstrap();
+    eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
+    // A follower's reload returns once the leader has its report.
+    assert!([1, 2].iter().all(|agent| site.command(*agent, &["reload"]).status.success()));
+    let restart = |site: &mut Site, agent: usize| {
+        configure(site, "new");
+        site.configure(agent);
+        site.start(agent);
+    };
+    assert!(site[0].stop().success());
+    restart(&mut site, 0);
+    site.wait_leader(0, &[0, 1, 2]);
+    run(&site);
+    let on_old_device = |site: &Site| made(site).iter().filter(|it| *it == "old").count();
+    let before = on_old_device(&site);
+    eventually("the followers say so", || status(&site).to_string().contains("the new `DEVICE_HOST`"));
+
+    site[0].kill();
+    eventually("the task waits", || task(&site, 2)["sync"]["reason"]["name"] == "revision-unusable");
+    assert!(!site.command(2, &["task", "run", "-wait", "net"]).status.success());
+    restart(&mut site, 0);
+    site.wait_leader(0, &[0, 1, 2]);
+    run(&site);
+    assert_eq!(on_old_device(&site), before);
     site.end();
 }
 
@@ -435,9 +507,9 @@ fn a_module_edit_on_every_agent_is_no_obstacle_and_the_next_run_applies_it() {
     for follower in [1, 2] {
         put(&site[follower].dir.join("module/main.tf"), &edited);
     }
-    eventually("only the leader is missing the edit", || task(&site, 0)["sync"].to_string().contains("loaded on a1."));
     put(&site[0].dir.join("module/main.tf"), &edited);
-    eventually("the obstacle clears", || task(&site, 0)["sync"]["state"] == "in-sync");
+    eventually("all have noticed", || status(&site)["differing_copies"].as_object().is_some_and(|it| it.len() == 3));
+    assert_eq!(task(&site, 0)["sync"]["state"], "in-sync");
     assert_eq!(made(&site), ["5000kbit"], "copying files starts no run");
     run(&site);
     assert_eq!(made(&site), ["5000Mbit", "5000kbit"]);

@@ -426,7 +426,12 @@ fn the_suggested_commands_fail_when_a_rule_is_removed() {
 fn a_file_rollout_scenario_ends_with_the_wrong_revision_when_its_rule_is_removed() {
     for (rule, story) in [
         (Rule::AdoptRevertedFiles, "back"),
-        (Rule::RevisionClosesPendingChanges, "an edit before a deployment"),
+        (Rule::OperatorOwnsTask, "a rollback, then an unrelated edit"),
+        (Rule::OutdatedFilesAreIgnored, "a slow rollout behind the leader"),
+        (Rule::DeathIsNoAgreement, "followers first, then the leader dies"),
+        (Rule::ReturningVoterIsNeeded, "a voter returns, and fails again"),
+        (Rule::AllVotersEndOwnership, "a revert on the leader is overwritten"),
+        (Rule::AllVotersSettle, "the same while a voter is down"),
         (Rule::RestoreComparesFiles, "files that are newer than the snapshot"),
         (Rule::AdoptOnlyChangedFiles, "the leader removes the task and dies"),
     ] {

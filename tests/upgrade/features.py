@@ -87,6 +87,27 @@ class Trial:
             run = leader.get(f"/v1/runs?task={member.id}")["runs"][0]
             require((run["outcome"], run["agent"]) == ("success", member.id), f"{member.id} executes the run: {run}")
 
+    def outdated_files(self) -> None:
+        """Leaders of both programs take turns, and the old files of the release's agent undo no edit."""
+        site = self.site
+        a1, a2, a3 = site.agents
+        for agent in site.agents:
+            agent.configuration = command_task("edited", "echo old >$HOME/device")
+        site.start(self.old)
+        self.replace([a1, a2], self.new)
+        for number, (editor, other) in enumerate(((a1, a2), (a2, a1))):
+            site.lead(editor)
+            for agent in (editor, other):
+                agent.configuration = command_task("edited", f"echo {number} >$HOME/device")
+                agent.write_configuration()
+                agent.expect("POST", "/v1/cluster/reload")
+            for leader in (a3, other, a3, editor):
+                if leader is a3:
+                    self.replace([a3], self.old)
+                site.lead(leader).run_task("edited")
+                applied = (site.dir / "device").read_text().strip()
+                require(applied == str(number), f"{leader.id} applies edit {number}, not {applied}")
+
     def downgrade(self) -> None:
         """A downgrade at the lowest version, after enough deletions to change the format of the store."""
         site = self.site
@@ -116,7 +137,14 @@ class Trial:
         compare(self.wait_for_newest_version(), about)
 
 
-CHECKS = [Trial.order_only, Trial.per_service, Trial.delegation, Trial.downgrade, Trial.stop_all_with_a_voter_down]
+CHECKS = [
+    Trial.order_only,
+    Trial.per_service,
+    Trial.delegation,
+    Trial.outdated_files,
+    Trial.downgrade,
+    Trial.stop_all_with_a_voter_down,
+]
 
 
 def main(old: Path, new: Path, names: list[str]) -> int:

@@ -8,7 +8,7 @@ use quorate_core::task::{ObstacleKind, RELOAD_COMMAND};
 
 use super::{configuration, format_names, health, vitals};
 use crate::bodies::{
-    AttentionKind, Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, MemberHealthBody, ObstacleBody,
+    AttentionKind, Cluster, ClusterTasksBody, DefinitionDiff, HeldBackFiles, MemberHealthBody, ObstacleBody,
     ProblemBody, Subject,
 };
 
@@ -37,26 +37,45 @@ pub(super) fn problems(cluster: &Cluster, now: Timestamp) -> Vec<ProblemBody> {
     problems
 }
 
+/// Reports the tasks on which the leader's files have no effect.
+pub(super) fn held_back_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
+    tasks.held_back_files.iter().map(|(task, HeldBackFiles { reason, text, command })| {
+        let kind = if reason == "rolled-back" { AttentionKind::RolledBack } else { AttentionKind::FilesDiffer };
+        let problem = ProblemBody::warning(kind, Subject::task(task), text);
+        // A pause refuses the deployment.
+        match command.as_ref().filter(|_| tasks.pause.is_none()) {
+            Some(command) => problem.with_step("To use the leader's files instead of the revision", command),
+            None => problem,
+        }
+    })
+}
+
 /// Reports agents whose configured tasks differ from the cluster's definitions.
 pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
-    tasks.differences.iter().map(|(id, diffs)| {
-        let names: Vec<String> = diffs.iter().map(|(task, diff)| format!("{task} {}", diff.label())).collect();
-        let mut text =
-            format!("the configuration files of {id} differ from the active configuration: {}", format_names(&names));
-        if *id == tasks.answered_by
-            && let Some((task, _)) = diffs.iter().find(|(_, diff)| **diff == DefinitionDiff::OnlyHere)
-        {
-            text = format!(
-                "{text}. Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \
+    tasks.differences.iter().filter_map(|(id, diffs)| {
+        let is_leader = *id == tasks.answered_by;
+        let diffs = diffs.iter().filter(|(task, _)| !is_leader || !tasks.held_back_files.contains_key(*task));
+        let names: Vec<String> = diffs.clone().map(|(task, diff)| format!("{task} {}", diff.label())).collect();
+        let advice = match diffs.clone().find(|(_, diff)| **diff == DefinitionDiff::OnlyHere) {
+            _ if !is_leader => {
+                ". They have no effect until every voter has loaded them, or you reload the leader with them".to_owned()
+            }
+            Some((task, _)) => format!(
+                ". Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \
                  enough, `quorate task deploy {task}`"
-            );
-        }
-        ProblemBody::warning(AttentionKind::FilesDiffer, Subject::agent(id), text)
+            ),
+            None => String::new(),
+        };
+        let text = format!(
+            "the configuration files of {id} differ from the active configuration: {}{advice}",
+            format_names(&names)
+        );
+        (!names.is_empty()).then(|| ProblemBody::warning(AttentionKind::FilesDiffer, Subject::agent(id), text))
     })
 }
 
 /// Reports agents whose local module files differ from the stored revisions. The advice depends on the tasks.
-pub(super) fn differing_modules(cluster: &Cluster, tasks: &[ClusterTaskBody]) -> Vec<ProblemBody> {
+pub(super) fn differing_modules(cluster: &Cluster, tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     let members = cluster.details.iter().flat_map(|details| &details.vitals);
     members.filter_map(|(id, health)| module_mismatch(id, health, cluster, tasks)).collect()
 }
@@ -85,7 +104,7 @@ fn module_mismatch(
     id: &str,
     health: &MemberHealthBody,
     cluster: &Cluster,
-    tasks: &[ClusterTaskBody],
+    tasks: &ClusterTasksBody,
 ) -> Option<ProblemBody> {
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let is_leader = cluster.leader.as_deref() == Some(id);
@@ -94,6 +113,8 @@ fn module_mismatch(
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };
     let mut differing_tasks = health.differing_copies.clone();
+    differing_tasks.retain(|name| !is_leader || !tasks.held_back_files.contains_key(name));
+    let tasks = &tasks.tasks;
     for task in tasks.iter().filter(|task| task.files_rolled_back || task.obstacles.iter().any(is_explained)) {
         differing_tasks.retain(|name| *name != task.name);
     }

@@ -57,14 +57,9 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         problems
             .extend(task.per_service.kept_warning().iter().map(|text| warning(AttentionKind::FailingInstances, text)));
     }
-    if task.files_rolled_back {
-        let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \
-             this task reapplies it";
-        problems.push(ProblemBody::warning(AttentionKind::RolledBack, Subject::task(&task.name), text));
-    }
     if task.repository_rolled_back {
-        let text = "it was rolled back, but its repository still has the change: revert or fix it there, and deploy \
-                    that commit. Until then, -task-dir skips this task";
+        let text = "it was rolled back, but its repository still has the change: revert it there, and deploy \
+                    that commit. Until then, -task-dir skips this task, and refuses other edits of it";
         problems.push(ProblemBody::warning(AttentionKind::RolledBack, Subject::task(&task.name), text));
     }
     if task.revision.as_ref().is_some_and(|revision| !revision.stored) {

@@ -43,6 +43,61 @@ pub struct BatchBody {
     /// Only record the deployment of an `unchanged` or `skipped` task. The request fails if the task needs a plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub record_only: bool,
+    /// The commit that the batch has recorded for its directory. The request fails if another was recorded since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recorded_commit: Option<String>,
+}
+
+/// `POST /v1/cluster/commits`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RecordCommitRequest {
+    /// The task directory.
+    pub directory: TaskDirectoryBody,
+    /// The commit that is about to be deployed from it.
+    pub commit: CommitBody,
+    /// The directory's latest commit, if Git shows that this one descends from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestor: Option<String>,
+    /// Record the commit even if it is older than the latest.
+    #[serde(default)]
+    pub allow_older: bool,
+}
+
+/// A Git commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct CommitBody {
+    /// The full hash.
+    pub id: String,
+    /// The hashes of its parents.
+    pub parents: Vec<String>,
+    /// The committer time, in Unix seconds. The leader limits it to its own clock.
+    pub time: i64,
+}
+
+/// The latest commit that was deployed from a task directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct LatestCommit {
+    /// The task directory.
+    pub directory: TaskDirectoryBody,
+    /// The commit.
+    pub commit: CommitBody,
+}
+
+/// Why the leader's files for a task have no effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct HeldBackFiles {
+    /// `deployed`, `rolled-back`, `deleted`, `outdated`, `waiting` or `overridden`.
+    pub reason: String,
+    /// The explanation, and what to do.
+    pub text: String,
+    /// The command that selects the leader's files, if one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
 /// Identifies the directory of `task deploy -task-dir` across checkouts.

@@ -91,6 +91,7 @@ error_codes! {
     Forbidden = "forbidden", "The caller does not have permission for this request.";
     NotFound = "not-found", "The requested object does not exist.";
     Conflict = "conflict", "The request conflicts with the current state.";
+    RolledBack = "rolled-back", "The task was rolled back, and a batch sent another edit of it. Nothing changed.";
     TooLarge = "too-large", "The body exceeds the size limit.";
     TooManyRequests = "too-many-requests", "The caller must wait before its next request.";
     Unsupported = "unsupported", "This path or agent does not support the request.";

@@ -11,6 +11,7 @@ use quorate_agent::member_health::MemberHealth;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{Caller, RequiredPermission, Role, Scope, ScopedRoles, UnknownToken};
 use quorate_core::health::Dependency;
+use quorate_core::registry::DirectoryCommit;
 use quorate_core::resource_changes::ResourceChanges;
 use quorate_core::task::report::TaskReport;
 use quorate_report::tasks_snapshot::SourceReport;
@@ -110,6 +111,14 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
     for (_, warnings) in workspace_warnings.iter_mut().filter(|(task, _)| !roles.allows_task(Role::Operate, task)) {
         warnings.failed_checks.replace_messages(REDACTED_OUTPUT);
     }
+    let mut held_back_files = BTreeMap::clone(&tasks.held_back_files);
+    held_back_files.retain(|task, _| is_visible(task));
+    let has_visible_task = |commit: &&DirectoryCommit| {
+        tasks
+            .revisions
+            .iter()
+            .any(|(name, it)| it.record.directory.as_ref() == Some(&commit.directory) && is_visible(name))
+    };
     Cow::Owned(TasksSnapshot {
         is_leader: tasks.is_leader,
         tasks: tasks.tasks.filter_map(|task| is_visible(&task.name).then(|| redact(task))),
@@ -136,6 +145,8 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
             .filter(|(task, _)| is_visible(task))
             .map(|(t, plan)| (t.clone(), plan.clone()))
             .collect_map(),
+        held_back_files: Arc::new(held_back_files),
+        commits: tasks.commits.as_ref().map(|commits| commits.iter().filter(has_visible_task).cloned().collect()),
         deleted: tasks.deleted.iter().filter(|task| is_visible(task)).cloned().collect(),
         removed_task_holds: tasks
             .removed_task_holds

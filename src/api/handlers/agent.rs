@@ -43,6 +43,7 @@ pub(crate) async fn reload(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
         added: to_strings(&report.reload_diff.added),
         changed: to_strings(&report.reload_diff.changed),
         removed: to_strings(&report.reload_diff.removed),
+        unapplied: to_strings(&report.reload_diff.unapplied),
         still_deleted: to_strings(&report.reload_diff.still_deleted),
         revisions: report.reload_diff.revisions.iter().map(|(task, number)| (task.to_string(), *number)).collect_map(),
         waiting: report

@@ -72,14 +72,22 @@ pub(crate) async fn deploy(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     let directory = batch.as_ref().and_then(|it| it.directory.clone()).map(task_directory).transpose()?;
     let matching_revision =
         if batch.is_some() { rolled_back::find_matching_revision(context, &source).await? } else { None };
+    let recorded_commit = batch.as_ref().and_then(|it| it.recorded_commit.clone());
     let batch = batch.map(|it| BatchMember {
         provides_outputs: it.gives_outputs,
         has_pending_dependency: it.has_pending_dependency,
         record_only: it.record_only,
         same_code_as: matching_revision,
     });
-    let options =
-        DeployOptions { message, commit, sent_code: uploaded_digest, directory, batch, ..DeployOptions::default() };
+    let options = DeployOptions {
+        message,
+        commit,
+        sent_code: uploaded_digest,
+        directory,
+        recorded_commit,
+        batch,
+        ..DeployOptions::default()
+    };
     let task = match &source {
         Source::Uploaded { spec, module: Some(_) } => TaskToCheck::SentWithModule(spec.clone()),
         Source::Uploaded { spec, module: None } => TaskToCheck::Sent(spec.clone()),
@@ -125,7 +133,7 @@ fn code_digest(task: &TaskObject, module: Option<&SentModule>) -> Digest {
     Digest::of(&definition)
 }
 
-fn task_directory(TaskDirectoryBody { path, remote }: TaskDirectoryBody) -> ApiResult<TaskDirectory> {
+pub(super) fn task_directory(TaskDirectoryBody { path, remote }: TaskDirectoryBody) -> ApiResult<TaskDirectory> {
     if path.is_empty() || remote.iter().chain([&path]).any(|text| text.len() > NOTE_MAX) {
         return Err(ApiError::invalid(format!(
             "`batch.directory` needs a `path`, and its `path` and `remote` are limited to {NOTE_MAX} bytes each"
@@ -241,7 +249,8 @@ pub(super) fn outcome(deployment: &Deployment) -> (ChangeOutcome, Option<String>
         DeployOutcome::Deferred(reason) => (ChangeOutcome::Deferred, Some(reason)),
         DeployOutcome::Unchanged => (ChangeOutcome::Unchanged, None),
         DeployOutcome::RolledBack => {
-            let reason = "it was rolled back, and its files have not changed since. Correct them, or deploy them with -task-file";
+            let reason =
+                "it was rolled back, and its files have not changed since. Revert them, or deploy them with -task-file";
             (ChangeOutcome::Skipped, Some(reason.to_owned()))
         }
         DeployOutcome::NotRun(reason) | DeployOutcome::Blocked(reason) => (ChangeOutcome::Waiting, Some(reason)),

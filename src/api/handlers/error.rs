@@ -130,6 +130,7 @@ fn error_code(error: &ChangeError) -> ErrorCode {
         ChangeError::Active(_) => ErrorCode::TaskActive,
         ChangeError::Invalid(_) => ErrorCode::Invalid,
         ChangeError::Conflict(_) => ErrorCode::Conflict,
+        ChangeError::RolledBack(_) => ErrorCode::RolledBack,
         ChangeError::Cancelled(_) => ErrorCode::Cancelled,
         ChangeError::Failed(_) => ErrorCode::Failed,
         ChangeError::LeadershipLost => ErrorCode::OutcomeUnknown,
@@ -142,7 +143,10 @@ impl From<ChangeError> for ApiError {
             ChangeError::NotLeader => return Self::NotLeader,
             ChangeError::Exists(_) | ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
             ChangeError::Unknown(_) => StatusCode::NOT_FOUND,
-            ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
+            ChangeError::Active(_)
+            | ChangeError::Conflict(_)
+            | ChangeError::RolledBack(_)
+            | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
             ChangeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
             ChangeError::LeadershipLost => StatusCode::GATEWAY_TIMEOUT,
         };

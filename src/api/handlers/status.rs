@@ -11,6 +11,7 @@ use super::agent::{to_strings, with_string_keys};
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::executors;
+use super::ownership;
 use super::query::form_pairs;
 use super::time::{rfc3339, rfc3339_nanos};
 use crate::bodies::{
@@ -60,6 +61,8 @@ pub(crate) async fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) 
             .iter()
             .map(|(agent, diffs)| (agent.to_string(), with_string_keys(diffs)))
             .collect_map(),
+        held_back_files: ownership::held_back_files(tasks, &cluster.view.observer),
+        commits: tasks.commits.as_ref().map(|commits| commits.iter().map(ownership::latest_commit).collect()),
         consul: tasks.sources.get_key_value(&SourceId::Consul).map(source_body),
         sources: tasks.sources.iter().map(source_body).collect(),
         executors: tasks.executors.iter().map(executors::executor_body).collect(),

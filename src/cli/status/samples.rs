@@ -137,6 +137,8 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         answered_by: "cts-01".to_owned(),
         stale_since: None,
         deleted: Vec::new(),
+        held_back_files: [].into(),
+        commits: None,
         removed_task_holds: std::collections::BTreeMap::new(),
         trials: Vec::new(),
         differences: std::collections::BTreeMap::new(),

@@ -1,9 +1,12 @@
 //! `quorate task deploy` and `task rollback`: show the diff and the plan, prompt, and apply exactly that revision.
 
+mod commit;
 mod directory;
 mod git;
 mod ignored;
 mod missing;
+mod progress;
+mod schedule;
 mod upload;
 
 use std::path::PathBuf;
@@ -30,6 +33,9 @@ pub(in super::super) struct DeployArgs {
     /// Path to a directory of .hcl and .json task files. Deploys the changed tasks in dependency order
     #[arg(long, value_name = "DIR", conflicts_with_all = ["task_file", "names"])]
     task_dir: Option<PathBuf>,
+    /// With -task-dir, deploy a Git commit that is older than the directory's latest
+    #[arg(long, requires = "task_dir")]
+    allow_older: bool,
     /// Name of a task to deploy from the leader's configuration files
     #[arg(value_name = "TASK NAME", conflicts_with = "task_file")]
     names: Vec<String>,
@@ -51,7 +57,7 @@ pub(in super::super) struct RollbackArgs {
 pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
     let flags = &args.flags;
     if let Some(dir) = &args.task_dir {
-        return directory::deploy(flags, dir);
+        return directory::deploy(flags, dir, args.allow_older);
     }
     let Some(file) = &args.task_file else {
         if args.names.is_empty() {

@@ -117,6 +117,12 @@ impl Report {
         Self { outcome, json: json!({"task": task, "outcome": outcome, "reason": reason}) }
     }
 
+    /// Creates the report for a task that the command itself refuses to deploy.
+    pub(super) fn refused(task: &str, reason: &str) -> Self {
+        let outcome = ChangeOutcome::Refused;
+        Self { outcome, json: json!({"task": task, "outcome": outcome, "error": {"message": reason}}) }
+    }
+
     /// Whether the command must exit with an error.
     pub(super) fn is_error(&self) -> bool {
         self.json.get("error").is_some()
@@ -155,12 +161,9 @@ impl ChangeWorkflow<'_> {
     pub(super) fn run(&self, request: &DeployRequest) -> Result<Option<Report>, Failure> {
         let verb = self.change.verb();
         let display_name = clean(self.task);
-        self.flags.print(&format!("==> Planning to {verb} '{display_name}'...\n\n"))?;
-        let mut report = if self.flags.approval.is_automatic() {
-            self.recover(during_run(self.task, || self.submit(self.endpoint(), request)))
-        } else {
-            self.plan(request)
-        };
+        self.print_heading()?;
+        let mut report =
+            if self.flags.approval.is_automatic() { self.plan_and_apply(request) } else { self.plan(request) };
         if self.change == Change::Upgrade
             && report.outcome == ChangeOutcome::Planned
             && report.json["from"]["id"] == report.json["to"]["id"]
@@ -174,6 +177,16 @@ impl ChangeWorkflow<'_> {
         let question = format!("==> Do you want to {verb} '{display_name}' and perform the actions described above?\n");
         let is_confirmed = self.flags.approval.confirm_task(&question, self.change.gerund(), self.task)?;
         Ok(is_confirmed.then(|| self.apply_plan(&report)))
+    }
+
+    /// Prints the line that precedes a plan.
+    pub(super) fn print_heading(&self) -> Result<(), Failure> {
+        self.flags.print(&format!("==> Planning to {} '{}'...\n\n", self.change.verb(), clean(self.task)))
+    }
+
+    /// Makes the change without a confirmation.
+    pub(super) fn plan_and_apply(&self, request: &DeployRequest) -> Report {
+        self.recover(during_run(self.task, || self.submit(self.endpoint(), request)))
     }
 
     /// Requests the plan. This changes nothing, so it is safe to retry.

@@ -94,7 +94,7 @@ pub(crate) fn resolve_task(
     }
     service::apply_services_list(task, raw, &mut condition, &mut inputs, problems);
     super::per_service::apply(task, &mut condition, &mut inputs, problems);
-    let (work, quoted) = work::work(block, format, config_context, problems);
+    let work = work::work(block, format, config_context, problems);
     let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
     let retry_later = policy::retry_later(task.policy.as_ref(), problems);
@@ -120,7 +120,6 @@ pub(crate) fn resolve_task(
             retry_later,
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
             inherited: inherited_defaults(task),
-            quoted,
             ..run_options::task(task, &work, &condition, problems)
         },
         condition,

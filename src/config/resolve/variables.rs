@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::definition::spec::{QuotedVariables, Quoting, REDACTED};
+use quorate_core::definition::spec::REDACTED;
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
@@ -36,13 +36,12 @@ pub(super) fn variables(
     format: TaskFormat,
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
-) -> (BTreeMap<String, String>, QuotedVariables) {
+) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for file in task.variable_files.iter().flat_map(|files| &files.value) {
         values.extend(from_file(file, config_context, problems));
     }
     let types = LazyCell::new(|| declared_types(module));
-    let mut quoted_variables = QuotedVariables::default();
     for (name, raw) in task.variables.iter().flat_map(|map| &map.value) {
         let text = raw.value.0.trim();
         let has_type = |keyword: &str| types.get(name).is_some_and(|declared| declared == keyword);
@@ -52,18 +51,14 @@ pub(super) fn variables(
             TextKind::Expression => text.to_owned(),
             TextKind::Plain => quoted(&raw.value.0),
             TextKind::Ambiguous if has_type("number") => text.to_owned(),
-            TextKind::Ambiguous | TextKind::DottedName | TextKind::PaddedNumber => {
-                let is_untyped = kind == TextKind::Ambiguous && !has_type("string");
-                quoted_variables.0.insert(name.clone(), if is_untyped { Quoting::Untyped } else { Quoting::Certain });
-                quoted(text)
-            }
+            TextKind::Ambiguous | TextKind::DottedName | TextKind::PaddedNumber => quoted(text),
         };
         match check_value(name, &value, &raw.span) {
             Ok(()) => drop(values.insert(name.clone(), value)),
             Err(diagnostic) => problems.add(diagnostic),
         }
     }
-    (values, quoted_variables)
+    values
 }
 
 /// Returns a string constant without its quotes, if [`variables`] adds exactly those quotes again.

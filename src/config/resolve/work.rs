@@ -1,6 +1,6 @@
 //! The work of a task: a command, or a Terraform module with its inputs.
 
-use quorate_core::definition::spec::{QuotedVariables, TaskSpec, TerraformWork, Work};
+use quorate_core::definition::spec::{TaskSpec, TerraformWork, Work};
 
 use super::{ConfigContext, TaskFormat, non_empty, shell, variables};
 use crate::diagnostic::{Diagnostic, Diagnostics};
@@ -16,7 +16,7 @@ pub(super) fn work(
     format: TaskFormat,
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
-) -> (Work, QuotedVariables) {
+) -> Work {
     let task = &block.value;
     if let Some(source) = &task.source {
         let warning =
@@ -41,15 +41,15 @@ pub(super) fn work(
     }
     if let Some(command) = &task.command {
         warn_module_only_keys(task, problems);
-        return (Work::Command { argv: argv(&command.value, config_context, problems) }, QuotedVariables::default());
+        return Work::Command { argv: argv(&command.value, config_context, problems) };
     }
     let providers = task.providers.iter().flat_map(|list| &list.value);
     check_providers(providers.clone(), problems);
     let providers = providers.map(|it| it.value.clone()).collect();
     let module = module.map_or_default(|module| self::module(module, config_context, problems));
     let version = task.version.as_ref().map_or_default(|it| it.value.clone());
-    let (variables, quoted) = variables::variables(task, &module, format, config_context, problems);
-    (Work::Terraform(TerraformWork { module, version, providers, variables }), quoted)
+    let variables = variables::variables(task, &module, format, config_context, problems);
+    Work::Terraform(TerraformWork { module, version, providers, variables })
 }
 
 pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Vec<String> {

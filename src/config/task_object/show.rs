@@ -65,7 +65,6 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         keeps_instances,
         per_service,
         inherited: _,
-        quoted: _,
         env: _,
         run_as: _,
         no_new_privs: _,

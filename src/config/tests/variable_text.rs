@@ -68,10 +68,4 @@ proptest! {
         prop_assert_eq!(reading, literal::from_text(&text).is_ok().then_some(text));
     }
 
-    /// A different written form would count as an edit, which undoes a deployment.
-    #[test]
-    fn the_written_form_of_a_corrected_value_is_its_text(text in prop_oneof![DOTTED_NAMES, ambiguous_constants()]) {
-        let written = Reading::of(&text, "string").unwrap().spec.into_written_form();
-        prop_assert_eq!(&plain_variables(&written)["v"], &text);
-    }
 }

@@ -4,6 +4,7 @@
 //! [`revisions`] selects the revision of each run, [`deployments`] decides whether a planned revision is stored, and
 //! [`rollout`] restores chains and targets after a failover.
 
+pub(super) mod commits;
 pub(super) mod deployment_queue;
 pub(super) mod deployments;
 pub(super) mod desired;
@@ -17,6 +18,7 @@ pub(super) mod rollout;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
+use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 use tracing::{info, warn};
 
@@ -27,12 +29,12 @@ use super::leadership_term::recovery::Recovery;
 use super::requests::context::{delete_task_records, wait_for_previous_run};
 use super::runs::{Runs, applied, plans};
 use super::state::State;
-use super::state::leader_state::Definitions;
 use super::workspaces::{renames, task_removal};
 use super::{ChangeError, Mode, ReloadedFiles};
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::version::Feature;
 use crate::definition::TaskSpec;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REPORTERS;
@@ -77,37 +79,46 @@ pub(super) fn leader_info(state: &State) -> LeaderInfo {
 pub(super) fn handle_view(state: &mut State) {
     let agents = agents(&state.view);
     if state.term.definitions.agents != agents {
-        state.term.definitions.reports.retain(|agent, _| agents.all.contains(agent));
-        if state.settings.rules.is_enabled(Rule::LostVoteEndsReports)
-            && state.term.definitions.reporters.retain(&agents)
-        {
-            store_reporters(state);
-        }
         state.term.definitions.agents = agents;
-        adopt_shared_overrides(state);
         state.reconciler(&leader_info(state)).handle_agents_changed();
+        compare_addresses(state);
     }
     let definitions = &mut state.term.definitions;
     if definitions.cluster_version < state.view.version.number {
         definitions.cluster_version = state.view.version.number;
         state.reconciler(&leader_info(state)).handle_version_raised();
+        compare_addresses(state);
     }
 }
 
-/// Adopts the per-agent overrides that all voters share, unless the files of a voter are still unknown.
-fn adopt_shared_overrides(state: &mut State) {
-    let Definitions { agents, reporters, reports, .. } = &state.term.definitions;
-    let is_known = |agent: &String| {
-        *agent == agents.leader
-            || reports.contains_key(agent)
-            || agents.down.contains(agent) && reporters.has_reported(agent)
-    };
-    if agents.all.iter().all(is_known) {
-        state.reconciler(&leader_info(state)).adopt_shared_overrides();
+/// Whether the cluster keeps agents from running a task with a provider address that it has left.
+fn retires_addresses(state: &State) -> bool {
+    !uses_local_config(state) && state.view.version.allows(Feature::RetiredAddresses)
+}
+
+/// Compares the provider addresses of the voters, after one of them or its addresses changed.
+fn compare_addresses(state: &mut State) {
+    if retires_addresses(state) {
+        let mut shared = state.term.definitions.reporters.shared_addresses.clone();
+        state.reconciler(&leader_info(state)).compare_addresses(&mut shared);
+        if shared != state.term.definitions.reporters.shared_addresses {
+            state.term.definitions.reporters.shared_addresses = shared;
+            store_reporters(state);
+        }
     }
 }
 
-/// Persists which agents have reported their configuration files.
+/// Records that an apply of a task succeeded with the provider addresses of `agent`.
+pub(super) fn record_addresses_used(task: &TaskName, agent: &MemberId, state: &mut State) {
+    if retires_addresses(state) {
+        let leader = leader_info(state);
+        let shared = &state.term.definitions.reporters.shared_addresses;
+        let mut reconciler = Reconciler::new(&mut state.registry, &mut state.adoption, &leader);
+        reconciler.record_addresses_used(task, agent.as_str(), shared);
+    }
+}
+
+/// Persists what the leader has learned from the agents' files.
 fn store_reporters(state: &mut State) {
     if !uses_local_config(state) {
         state.recorder.write([REPORTERS.put("", &state.term.definitions.reporters)]);
@@ -125,34 +136,19 @@ pub(super) fn handle_report(
     state: &mut State,
 ) -> Option<ReloadDiff> {
     let leader = leader_info(state);
-    let definitions = &mut state.term.definitions;
-    let last_report =
-        definitions.reports.get(&report.agent).filter(|last_report| last_report.instance == report.instance);
-    let is_follower = definitions.agents.all.contains(&report.agent) && report.agent != definitions.agents.leader;
-    if !is_follower || last_report.is_some_and(|last_report| last_report.sequence > report.sequence) {
+    let last_report = state.adoption.report(&report.agent);
+    let is_follower = leader.agents.all.contains(&report.agent) && report.agent != leader.agents.leader;
+    let is_stale = last_report.is_some_and(|it| it.instance == report.instance && it.sequence > report.sequence);
+    if !is_follower || is_stale || !leader.stores_modules {
         return None;
     }
-    let is_first_report = !definitions.reporters.has_reported(&report.agent);
-    let has_changes = is_first_report
-        || last_report
-            .is_none_or(|last_report| last_report.tasks != report.tasks || last_report.unloaded != report.unloaded);
-    definitions.reports.insert(report.agent.clone(), report.clone());
-    if !leader.stores_modules {
-        return None;
+    let has_new_addresses = last_report.is_none_or(|it| it.addresses != report.addresses);
+    state.reconciler(&leader).record_report(report.clone());
+    if has_new_addresses {
+        compare_addresses(state);
     }
-    let reporters = &mut state.term.definitions.reporters;
-    let old_reporters = reporters.clone();
-    let role = reporters.record(&report.agent, &report.instance, report.sequence.0, &leader.agents);
-    if has_changes {
-        state.reconciler(&leader).record_report(report, role);
-        adopt_shared_overrides(state);
-    }
-    let pending_tasks = Adoption::pending_tasks(&state.registry, &report.agent, &leader.agents);
-    let diff = ReloadDiff { waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };
-    if state.term.definitions.reporters != old_reporters {
-        store_reporters(state);
-    }
-    Some(diff)
+    let waiting = state.adoption.pending_tasks(&report.agent, &state.registry, &leader);
+    Some(ReloadDiff { waiting, ..apply_registry_changes(None, runs, recovery, state) })
 }
 
 /// Applies the leader's reloaded configuration and returns the changed tasks. On error, nothing is changed.
@@ -167,7 +163,7 @@ pub(super) fn reload(
     let mut adoption = state.adoption.clone();
     let mut reconciler = Reconciler::new(&mut registry, &mut adoption, &leader);
     reconciler.load_providers(machine);
-    reconciler.reload(specs, module_scans, |task| state.tasks.view().may_keep_instances(task));
+    let unapplied = reconciler.reload(specs, module_scans, |task| state.tasks.view().may_keep_instances(task));
     let specs = registry.tasks();
     if let Some(conflict) = registry.local_config().machine().provider_conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
@@ -177,9 +173,17 @@ pub(super) fn reload(
     let old_registry = std::mem::replace(&mut state.registry, registry);
     state.adoption = adoption;
     let still_deleted = state.registry.deleted_task_names();
-    let pending_tasks = Adoption::pending_tasks(&state.registry, &leader.agents.leader, &leader.agents);
+    compare_addresses(state);
+    let waiting = state.adoption.pending_tasks(&leader.agents.leader, &state.registry, &leader);
     let mut diff =
-        ReloadDiff { still_deleted, waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };
+        ReloadDiff { still_deleted, unapplied, waiting, ..apply_registry_changes(None, runs, recovery, state) };
+    for task in state.registry.names() {
+        let is_held = state.tasks.view().task_holds(&task).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
+        let is_current = |registry| Adoption::has_current_files(registry, &task);
+        if is_held && is_current(&state.registry) && !is_current(&old_registry) {
+            state.change_holds(&task, &HoldChange::Release(Reason::OutdatedFiles));
+        }
+    }
     diff.needs_provider = state.registry.tasks_awaiting_blocks();
     for (task, blocks) in &diff.needs_provider {
         warn!(task = task.as_str(), "the task's configuration waits for the `terraform_provider` blocks {blocks:?}");
@@ -250,10 +254,11 @@ pub(super) fn apply_registry_changes(
         if before.desired().is_some() && diff.revisions.contains_key(name) {
             plans::handle_reload(name, state);
         }
-        if after.resolves_file_conflict(before, &state.term.definitions.agents.leader) {
+        if after.resolves_file_conflict(before) {
             resolved_tasks.push(name);
         }
         write(change, state);
+        commits::drop_if_unused(change, state);
         state.recorder.end_decision();
     }
     if !diff.is_empty() {
@@ -350,6 +355,7 @@ fn diff_changes(changes: &[RegistryChange], state: &State) -> ReloadDiff {
 pub(super) fn store(task: &TaskName, state: &mut State) {
     if let Some(change) = state.registry.take_change(task) {
         write(&change, state);
+        commits::drop_if_unused(&change, state);
         update_obstacles(task, state);
     }
 }

@@ -10,6 +10,7 @@ use jiff::tz::TimeZone;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
+use super::definitions::commits::CommitRequest;
 use super::{DeployOptions, Deployment, EventReplay, TaskEvent};
 use crate::access::{Caller, ScopedRoles};
 use crate::cluster::leadership::Postponement;
@@ -156,6 +157,8 @@ pub enum Request {
     /// Store the revision with this [`Deployment::id`] if its plan is still valid, and run the task. The response waits
     /// for the run.
     SubmitRevision { caller: Caller, task: TaskName, plan_id: RevisionId },
+    /// Make a commit the latest of its task directory, unless that has a newer one.
+    RecordCommit(Box<CommitRequest>),
     /// Change the holds of a task, which need not exist. With no changes, only queries whether the task is held.
     ChangeHolds { task: TaskName, changes: Vec<HoldChange> },
     /// Stop starting runs until [`Request::Resume`], or for this duration.
@@ -352,6 +355,9 @@ pub enum ChangeError {
     /// The task is blocked, or the request does not apply to its current state. Nothing changed; retry later.
     #[error("{0}")]
     Conflict(String),
+    /// A pipeline sent an edit of a task that was rolled back. Nothing changed.
+    #[error("{0}")]
+    RolledBack(String),
     /// The one-off run was canceled. The string identifies who canceled it.
     #[error("{0}")]
     Cancelled(String),
@@ -398,6 +404,7 @@ impl From<RegistryError> for ChangeError {
             | RegistryError::NoRevision(_)
             | RegistryError::MissingBlock(..)
             | RegistryError::MissingExecutorBlock(..) => Self::Invalid(error.to_string()),
+            RegistryError::RolledBack(_) => Self::RolledBack(error.to_string()),
             RegistryError::MissingValue(..) | RegistryError::Superseded(_) => Self::Conflict(error.to_string()),
         }
     }

@@ -15,6 +15,7 @@ pub(super) mod speculation;
 
 use self::callers::{RequestProgress, rejected_revision, start_one_off, store_request};
 use self::context::Context;
+use super::definitions::commits;
 use super::definitions::{self, deployments, rollout};
 use super::runs::{applied, plans};
 use super::state::State;
@@ -92,17 +93,8 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             deployments::plan(&task, source, &options, caller, cx)
         }
         Request::SubmitRevision { caller, task, plan_id } => deployments::confirm(&task, plan_id, caller, cx),
-        Request::ChangeHolds { task, changes } => {
-            cx.state.check_decodable(&task)?;
-            for change in &changes {
-                match change {
-                    HoldChange::Dismiss => dismiss(&task, cx)?,
-                    change => cx.state.change_holds(&task, change),
-                }
-            }
-            renames::update_advice(&task, cx.state);
-            Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().hold_message(&task))))
-        }
+        Request::RecordCommit(request) => commits::record(*request, cx.state).map(done),
+        Request::ChangeHolds { task, changes } => change_holds(&task, &changes, cx).map(Unchanged),
         Request::ShowHold { task } => {
             cx.state.check_decodable(&task)?;
             Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().task_holds(&task).first().map(Hold::summary))))
@@ -130,6 +122,19 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         | Request::Leave
         | Request::ForceLeave { .. } => unreachable!("other state machines handle these requests"),
     }
+}
+
+/// Changes the holds of a task, and responds with the reason why it is still held.
+fn change_holds(task: &TaskName, changes: &[HoldChange], cx: &mut Context<'_>) -> Result<ChangeResponse, ChangeError> {
+    cx.state.check_decodable(task)?;
+    for change in changes {
+        match change {
+            HoldChange::Dismiss => dismiss(task, cx)?,
+            change => cx.state.change_holds(task, change),
+        }
+    }
+    renames::update_advice(task, cx.state);
+    Ok(ChangeResponse::Held(cx.state.tasks.view().hold_message(task)))
 }
 
 /// Returns the task of a request that must wait for a drift check or a state push. An operator has not asked for such a

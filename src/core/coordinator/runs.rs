@@ -214,6 +214,9 @@ impl Attempt {
     /// Records the outcome on the attempt's revision, and stops tracking that revision.
     fn release_revision(&self, outcome: &Outcome, has_init_failed: bool, state: &mut State) {
         revisions::record_outcome(self.entry.run, self, outcome, state);
+        if self.kind.applies() && *outcome == Outcome::Success {
+            super::definitions::record_addresses_used(&self.task, &self.agent(state), state);
+        }
         revisions::end_attempt(&self.task, self.entry.run, &self.agent(state), outcome, has_init_failed, state);
     }
 

@@ -23,6 +23,7 @@ use self::successes::Successes;
 use super::eligibility::EligibilityTracker;
 use super::{CallId, ChangeError, ChangeResponse, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::View;
+use crate::cluster::version::Feature;
 use crate::cluster::view::MemberChange;
 use crate::definition::TaskSpec;
 use crate::extensible::Unencoded;
@@ -207,6 +208,12 @@ impl State {
             one_off_runs: self.tasks.view().one_off_runs().collect_set(),
             config_differences: self.registry.differences(),
             deleted: self.registry.deleted_task_names(),
+            held_back_files: self.term.held_back_files.clone(),
+            commits: self
+                .view
+                .version
+                .allows(Feature::DirectoryCommits)
+                .then(|| self.term.commits.values().cloned().collect()),
             pause: self.term.pause.current().cloned(),
             plans: self.term.plans.clone(),
             workspace_warnings: self.term.workspace_warnings.clone(),

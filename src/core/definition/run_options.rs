@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::drift::Drift;
 use super::inherited::InheritedDefaults;
-use super::quoted::QuotedVariables;
 use super::retry_later::RetryLater;
 use super::review::ReviewSettings;
 use super::run_on::RunOn;
@@ -64,9 +63,6 @@ pub struct RunOptions {
     /// The global defaults that the task block does not override. Only set for tasks in this agent's configuration.
     #[serde(skip)]
     pub inherited: InheritedDefaults,
-    /// The variables that got quotes. Only set for tasks that this process read from a file.
-    #[serde(skip)]
-    pub quoted: QuotedVariables,
     /// Whether every condition trigger causes an apply, even with unchanged inputs, as in CTS.
     #[serde(skip_serializing_if = "is_false")]
     pub applies_unchanged: bool,

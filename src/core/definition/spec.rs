@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
 pub use super::inherited::{GlobalDefault, InheritedDefaults};
-pub use super::quoted::{QuotedVariables, Quoting, is_arithmetic};
 pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, ReviewSettings};
 pub use super::run_on::{Executor, Executors, RunOn};

@@ -19,8 +19,8 @@ pub struct TaskScope {
     pub redefined: BTreeMap<TaskName, BTreeSet<Dependency>>,
     /// Whether this agent is an executor with labels, and some task has a `run_on`.
     pub has_labels: bool,
-    /// The targets and windows that this agent is missing, by task. They matter only for choosing the leader. As
-    /// shortfalls, they would degrade the cluster while a new target is rolled out, and stall a rolling restart that
+    /// The targets, windows and new provider addresses that this agent is missing, by task. They matter only for choosing
+    /// the leader. As shortfalls, they would degrade the cluster while a new target is rolled out, and stall a rolling restart that
     /// renames a window.
     pub missing_blocks: BTreeMap<TaskName, Vec<String>>,
 }

@@ -45,7 +45,7 @@ impl StoredTasks {
     /// Discards the stored revisions, for an agent that runs directly from its own configuration files.
     pub fn discard_revisions(&mut self) {
         let is_relevant =
-            |task: &Task| !task.record.deleted || task.record.pending_changes.files_in_effect().definition.is_some();
+            |task: &Task| !task.record.deleted || task.record.ownership.files_in_effect().definition.is_some();
         let full_tasks = std::mem::take(&mut self.tasks);
         let full_tasks = full_tasks.iter().filter(|(_, task)| is_relevant(task));
         self.local_tasks.extend(full_tasks.map(|(name, task)| (name.clone(), LocalTask::new(&task.record))));

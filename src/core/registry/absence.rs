@@ -29,7 +29,7 @@ pub struct Absence {
 impl TaskRecord {
     /// Keeps this record for a return, if files have defined the name.
     pub(super) fn begin_absence(&mut self, at: i64) {
-        if self.pending_changes.files_in_effect().definition.is_some() {
+        if self.ownership.files_in_effect().definition.is_some() {
             let record = Self { absence: None, ..self.clone() };
             self.absence = Some(Arc::new(Absence { since: at, record, applied: String::new() }));
         }
@@ -96,7 +96,8 @@ impl TaskRegistry {
             restored.record.schedule = None;
         }
         restored.record.absence = None;
-        restored.record.pending_changes = task.record.pending_changes.with_files_in_effect_of(&record.pending_changes);
+        restored.record.ownership = task.record.ownership.clone();
+        restored.record.ownership.resume(&record.ownership);
         if let Some(latest) = restored.latest().cloned() {
             // A run may have validated it after the task left.
             restored.replace(Arc::unwrap_or_clone(latest));

@@ -12,7 +12,7 @@ impl TaskRegistry {
     pub fn validate(&mut self, revision: TaskRevision, now: i64) {
         self.edit(&revision.spec.name.clone(), now, |task| {
             if task.latest().is_some_and(|latest| latest.number == revision.number) {
-                task.record.pending_changes.add_parts(revision.files().parts);
+                task.record.ownership.add_parts(revision.files().parts);
             }
             task.replace(revision);
         });

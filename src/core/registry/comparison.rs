@@ -50,7 +50,11 @@ impl TaskRegistry {
     /// Compares the loaded configuration and the local modules, as last read from disk, with the stored tasks.
     /// `agent_name` is this agent's name.
     pub fn compare_files(&self, agent_name: &str) -> FilesComparison {
-        let mut report = FilesReport { agent: agent_name.to_owned(), ..FilesReport::default() };
+        let mut report = FilesReport {
+            agent: agent_name.to_owned(),
+            addresses: self.local_config.machine().addresses.clone(),
+            ..FilesReport::default()
+        };
         for name in self.names() {
             let task = self.entry(&name);
             let files = self.local_config.files(&name, &task);

@@ -57,7 +57,7 @@ impl RegistryIndex {
     }
 
     fn add(&mut self, name: &TaskName, task: &Task, local_config: &LocalConfig) {
-        let in_effect = task.record.pending_changes.files_in_effect().definition;
+        let in_effect = task.record.ownership.files_in_effect().definition;
         let difference = match (local_config.digest(name), in_effect) {
             (local_digest, in_effect) if local_digest == in_effect => None,
             (None, _) => Some(DefinitionDiff::MissingHere),

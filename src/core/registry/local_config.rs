@@ -23,8 +23,6 @@ pub struct LocalConfig {
     index: Arc<BTreeMap<TaskName, (usize, LoadedConfig)>>,
     /// The [`Files::settings`] of each of `specs`.
     settings: Arc<[SettingDigests]>,
-    /// The definition hash in [`Self::code_hashes`] for each of `specs`.
-    block_digests: Arc<[Digest]>,
     /// Each module as last read from disk while it matched the loaded configuration.
     module_scans: Arc<ModuleScans>,
     /// Each module as most recently read from disk. It may contain an edit that no run has used yet, or require a
@@ -47,7 +45,6 @@ impl LocalConfig {
             (spec.name.clone(), (index, config))
         };
         self.settings = specs.iter().map(SettingDigests::from_spec).collect();
-        self.block_digests = specs.iter().map(|spec| portable_spec(spec).into_written_form().block_digest()).collect();
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect_map());
         self.specs = specs.into();
         self.module_scans = Arc::default();
@@ -94,7 +91,7 @@ impl LocalConfig {
 
     /// Whether the configuration defines this task, and differently from the files in effect.
     pub(super) fn redefines(&self, name: &str, task: &Task) -> bool {
-        self.digest(name).is_some_and(|digest| Some(digest) != task.record.pending_changes.files_in_effect().definition)
+        self.digest(name).is_some_and(|digest| Some(digest) != task.record.ownership.files_in_effect().definition)
     }
 
     /// Whether a revision from this agent's files would take its definition from the configuration. If not, the task
@@ -165,7 +162,10 @@ impl LocalConfig {
     /// Like [`Self::files`], with a module edit that the next run will find.
     pub(super) fn next_run_files(&self, name: &str, task: &Task) -> Files {
         let mut files = self.files(name, task);
-        if let Some(latest) = self.latest_scans.get(name).filter(|module_scan| !module_scan.needs_reload) {
+        if let Some(latest) = self.latest_scans.get(name).filter(|module_scan| !module_scan.needs_reload)
+            && latest.paths.get(name) == self.module_spec(name, task).and_then(module_directory).as_ref()
+            && !files.parts.is_empty()
+        {
             files.parts.extend(latest.digests.clone());
         }
         files
@@ -193,20 +193,10 @@ impl LocalConfig {
                 parts.clone_from(&module_scan.digests);
             } else if self.scan_needing_reload(name, task).is_some() {
                 // The module that belongs to the loaded configuration is no longer on disk, so report it as unchanged.
-                parts.clone_from(&task.record.pending_changes.files_in_effect().parts);
+                parts.clone_from(&task.record.ownership.files_in_effect().parts);
             }
             parts.insert(PROVIDERS_PART.to_owned(), Digest::of(&self.machine.providers.used_by(spec)));
         }
         Files { definition: self.digest(name), settings: self.settings(name), parts }
-    }
-
-    /// Like [`Self::files`], with hashes that only an edit of the task's block, variables or module code changes.
-    pub(super) fn code_hashes(&self, name: &str, task: &Task) -> Files {
-        let module_scan = self.module_spec(name, task).and_then(|spec| self.module_scan(spec));
-        Files {
-            definition: self.position(name).map(|index| self.block_digests[index]),
-            settings: None,
-            parts: module_scan.map_or_default(|module_scan| module_scan.code_digests.clone()),
-        }
     }
 }

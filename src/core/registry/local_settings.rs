@@ -8,6 +8,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
+use super::ProviderAddresses;
 use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::extensible::is_default;
@@ -22,6 +23,8 @@ pub struct LocalSettings {
     pub is_clustered: bool,
     /// All providers that the agent has loaded.
     pub providers: Providers,
+    /// The literal addresses in their blocks.
+    pub addresses: ProviderAddresses,
     /// The IDs of the providers with `auto_commit`.
     pub auto_commit_providers: BTreeSet<String>,
     /// The agent's ID and labels, if runs are delegated.

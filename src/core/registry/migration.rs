@@ -1,6 +1,6 @@
 //! Completes the revisions that have no module, because they come from `alive` mode or from before cluster version 6.
 
-use super::{LeaderInfo, PendingChanges, Reconciler, ReporterRole, TaskRegistry, TaskRevision};
+use super::{LeaderInfo, Ownership, Reconciler, TaskRegistry, TaskRevision};
 use crate::revision::{ModuleSnapshot, RevisionContent};
 use crate::task::TaskName;
 
@@ -10,7 +10,7 @@ impl Reconciler<'_> {
         let Some(desired) = self.registry.revision(name).filter(|desired| desired.module.is_none()) else { return };
         let revision = TaskRevision::clone(desired).with_source_of(&module, Some(&content.variables));
         self.registry.correct_revision(revision.with_validated_module(module, content), self.leader);
-        self.record_local_config(name, ReporterRole::NewMachine);
+        self.take_over(name);
     }
 }
 
@@ -30,10 +30,10 @@ impl TaskRegistry {
         self.edit(&revision.spec.name.clone(), leader.origin.at, |task| {
             let mut files = revision.files();
             if !task.is_file_defined() {
-                files.definition = task.record.pending_changes.files_in_effect().definition;
+                files.definition = task.record.ownership.files_in_effect().definition;
                 files.settings = None;
             }
-            task.record.pending_changes = PendingChanges::new(files.clone(), files);
+            task.record.ownership = Ownership::new(files);
             task.replace(revision);
         });
     }

@@ -75,7 +75,7 @@ impl ModuleScanRequest {
     ) {
         module_scan.config = self.config;
         let Some(loaded_config) = self.config else { return };
-        let in_effect = self.task.record.pending_changes.files_in_effect();
+        let in_effect = self.task.record.ownership.files_in_effect();
         let is_in_effect = in_effect.definition == Some(loaded_config.definition)
             && module_scan.digests.iter().all(|(key, digest)| in_effect.parts.get(key) == Some(digest));
         // If the module of a new task is missing, a commit may have moved it.
@@ -99,8 +99,6 @@ pub struct ModuleScan {
     pub digests: BTreeMap<String, Digest>,
     /// Each package's hash without unused documents, backups, dotfiles, and files that appeared during a run.
     pub code_digests: BTreeMap<String, Digest>,
-    /// The code hashes as release 0.4 recorded them, with all backups and dotfiles.
-    pub legacy_code_digests: BTreeMap<String, Digest>,
     /// The package contents. A leader reads them if [`Self::differs_from`] returns `true`.
     pub packed: Option<Arc<PackedModule>>,
     /// The configuration that was loaded when the agent started reading the directories.

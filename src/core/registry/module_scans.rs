@@ -41,6 +41,12 @@ impl TaskRegistry {
         }
     }
 
+    /// Whether the module on the leader's disk has changed since a run or a reload last read it.
+    pub fn has_unread_edit(&self, name: &str) -> bool {
+        let task = self.entry(name);
+        self.local_config.next_run_files(name, &task) != self.local_config.files(name, &task)
+    }
+
     /// Whether the module on the leader's disk belongs to a configuration that is not loaded. If so, `task deploy` is
     /// rejected.
     pub fn needs_reload(&self, name: &str) -> bool {

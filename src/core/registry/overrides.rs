@@ -1,8 +1,8 @@
-//! The two task settings that may differ between agents: the command arguments, and the names in `run_env { set }`.
+//! The per-agent overrides that release 0.9 and earlier inferred: command arguments, and the names in `run_env { set }`.
 //!
-//! A *per-agent override* is a machine-specific value for one of these settings. An agent whose configuration has an
-//! override uses it instead of the revision's value, and is still considered up to date. The cluster stores only the
-//! hashes of overrides. `adoption::pending_changes::overrides` decides which values are overrides and which are edits.
+//! An agent whose configuration has a stored override uses it instead of the revision's value, and is still considered
+//! up to date. No override is added, and they end when all voters have the same definition. Reports keep their hashes,
+//! because a leader on release 0.9 reads them.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,10 +49,10 @@ pub struct SettingDigests {
     command: Digest,
     env_names: Digest,
     /// The hash of the command's program name. `None` for a module task.
-    pub(super) program: Option<Digest>,
+    program: Option<Digest>,
     /// The hash of the rest of the definition.
     #[serde(rename = "rest")]
-    pub(super) other_settings: Digest,
+    other_settings: Digest,
 }
 
 impl SettingDigests {
@@ -70,7 +70,7 @@ impl SettingDigests {
         }
     }
 
-    pub(super) fn get(&self, setting: Setting) -> Digest {
+    fn get(&self, setting: Setting) -> Digest {
         match setting {
             Setting::Command => self.command,
             Setting::EnvNames => self.env_names,
@@ -86,9 +86,6 @@ pub(super) struct AgentOverrides {
     command: Vec<Digest>,
     #[serde(skip_serializing_if = "is_default")]
     env_names: Vec<Digest>,
-    /// The definition that last added an override, unless the task got a revision afterward.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) newest_definition: Option<Digest>,
 }
 
 /// Applies per-agent overrides to `spec`. Copies each setting from `local_spec`, the task in this agent's
@@ -119,31 +116,14 @@ impl AgentOverrides {
         !is_default(self) && one.other_settings == other.other_settings && Setting::ALL.into_iter().all(is_covered)
     }
 
-    pub(super) fn for_setting(&self, setting: Setting) -> &[Digest] {
+    fn for_setting(&self, setting: Setting) -> &[Digest] {
         match setting {
             Setting::Command => &self.command,
             Setting::EnvNames => &self.env_names,
         }
     }
 
-    pub(super) fn has(&self, setting: Setting, value: Digest) -> bool {
+    fn has(&self, setting: Setting, value: Digest) -> bool {
         self.for_setting(setting).contains(&value)
-    }
-
-    pub(super) fn add(&mut self, setting: Setting, value: Digest) {
-        if !self.has(setting, value) {
-            self.for_setting_mut(setting).push(value);
-        }
-    }
-
-    pub(super) fn retain(&mut self, setting: Setting, predicate: impl FnMut(&Digest) -> bool) {
-        self.for_setting_mut(setting).retain(predicate);
-    }
-
-    fn for_setting_mut(&mut self, setting: Setting) -> &mut Vec<Digest> {
-        match setting {
-            Setting::Command => &mut self.command,
-            Setting::EnvNames => &mut self.env_names,
-        }
     }
 }

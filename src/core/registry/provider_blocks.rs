@@ -65,7 +65,7 @@ impl TaskRegistry {
         let Some(desired) = task.desired() else { return };
         let loaded = self.local_config.machine().providers.used_by(&desired.spec).blocks;
         if !loaded.is_subset(&desired.providers.blocks)
-            && task.record.pending_changes.is_in_effect(&self.local_config.files(name, &task))
+            && task.record.ownership.is_in_effect(&self.local_config.files(name, &task))
         {
             let mut revision = TaskRevision::clone(desired);
             revision.providers.blocks.extend(loaded);

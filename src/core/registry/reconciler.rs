@@ -1,83 +1,87 @@
-//! Feeds events to the [`Adoption`] state machine, and applies its decisions to the [`TaskRegistry`].
+//! Applies the ownership rules to the [`TaskRegistry`] whenever files, voters or revisions change.
 
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
 use tracing::warn;
 
-use super::adoption::{AdoptionContext, Event};
+use super::adoption::{AdoptionContext, AdoptionEffect, FilesGap, WaitReason};
+use super::local_settings::portable_spec;
+use super::ownership::Progress;
 use super::submissions::SubmitOutcome;
+use super::task_revision::PROVIDERS_PART;
 use super::{
-    Adoption, AdoptionEffect, Decision, Files, FilesReport, IgnoreReason, LeaderInfo, LocalSettings, ModuleScans,
-    PendingChanges, RegistryError, ReporterRole, Secrets, Submission, Task, TaskOrigin, TaskRegistry,
+    Adoption, Files, FilesReport, LeaderInfo, LocalSettings, ModuleScans, Ownership, RegistryError, Secrets,
+    Submission, Task, TaskOrigin, TaskRegistry,
 };
 use crate::definition::TaskSpec;
-use crate::extensible::is_default;
 use crate::task::TaskName;
 
 /// Reconciles the stored revisions with the agents' files. Used only by the leader.
 #[derive(Debug)]
 pub struct Reconciler<'a> {
     pub(super) registry: &'a mut TaskRegistry,
-    adoption: &'a mut Adoption,
+    pub(super) adoption: &'a mut Adoption,
     pub(super) leader: &'a LeaderInfo,
 }
 
 impl<'a> Reconciler<'a> {
-    /// Borrows the registry and the state machine. For a dry run, pass clones of both.
+    /// Borrows the registry and the leader's memory. For a dry run, pass clones of both.
     pub fn new(registry: &'a mut TaskRegistry, adoption: &'a mut Adoption, leader: &'a LeaderInfo) -> Self {
         Self { registry, adoption, leader }
     }
 
+    /// Compares a new leader's files with a task. Differing files are not its edit.
+    pub fn take_over(&mut self, name: &TaskName) {
+        // Without stored revisions each leader runs its own files, but one that lacks the task leaves it to the others.
+        if self.leader.stores_modules || self.registry.local_config.spec(name).is_none() {
+            self.adoption.gaps.insert_mut(name.clone(), FilesGap::All);
+        }
+        self.reconcile(name);
+    }
+
+    /// Converts what a leader on release 0.9 has stored about a task's files. Call it before [`Self::take_over`].
+    pub fn take_over_from_0_9(&mut self, name: &TaskName) {
+        let task = self.registry.entry(name);
+        let agents = &self.leader.agents;
+        let revisions = task.revisions.iter().filter(|_| task.is_file_defined()).map(|revision| revision.files());
+        let retained = revisions.chain([task.record.ownership.agreed_files().clone()]);
+        // A single agent's files differ only if an operator changed them.
+        let retained = retained.filter(|_| agents.all.len() > 1).collect();
+        self.update(name, |ownership| ownership.take_over_from_0_9(retained, &agents.down));
+    }
+
+    /// Records that the leader's files, if they differ, must not take effect until an operator selects them.
+    pub fn mark_local_files_outdated(&mut self, name: &TaskName) {
+        let task = self.registry.entry(name);
+        let (files, down) = (self.registry.local_config.files(name, &task), &self.leader.agents.down);
+        if self.leader.stores_modules && !task.record.ownership.is_in_effect(&files) {
+            self.update(name, |ownership| ownership.mark_outdated(files, down));
+        }
+    }
+
     /// Records a follower's reported files, and applies the changes that were waiting only for that follower.
-    pub fn record_report(&mut self, report: &FilesReport, role: ReporterRole) {
-        let names: BTreeSet<TaskName> = self.registry.tasks.keys().chain(report.tasks.keys()).cloned().collect_set();
-        for name in &names {
-            self.record_reported_task(name, report, role);
-        }
-    }
-
-    /// Like [`Self::record_report`], for a single task.
-    pub fn record_reported_task(&mut self, name: &TaskName, report: &FilesReport, role: ReporterRole) -> Decision {
-        let files = match self.adoption_context(name).reported_change(report, role) {
-            Ok(files) => files,
-            Err(reason) => return Decision::Ignore(reason),
+    pub fn record_report(&mut self, report: FilesReport) {
+        let previous = self.adoption.report(&report.agent);
+        let is_new = |name: &&TaskName| {
+            previous.is_none_or(|previous| {
+                previous.tasks.get(*name) != report.tasks.get(*name)
+                    || previous.unloaded.contains(*name) != report.unloaded.contains(*name)
+            })
         };
-        self.handle_event(name, Event::Reported { agent: &report.agent, files, role });
-        self.decide_and_apply(name, &report.agent)
+        let names = self.registry.tasks.keys().chain(report.tasks.keys());
+        let names: BTreeSet<TaskName> = names.filter(is_new).cloned().collect_set();
+        self.adoption.reports.insert(report.agent.clone(), report.into());
+        for name in &names {
+            self.reconcile(name);
+        }
     }
 
-    /// Records the leader's local files of a task, and applies them if they have changed and need not wait for other
-    /// agents.
-    pub fn record_local_config(&mut self, name: &TaskName, role: ReporterRole) -> Decision {
-        if let Err(reason) = self.adoption_context(name).check_loaded() {
-            return Decision::Ignore(reason);
-        }
-        let decides_alone = self.adoption_context(name).leader_decides_alone(role);
-        self.handle_event(name, Event::CodeHashed);
-        self.handle_event(name, Event::LocalFilesRead(role));
-        let leader_decision = decides_alone.then(|| self.adoption_context(name).decide_for_leader_only());
-        if let Some(decision) = &leader_decision {
-            self.apply(name, decision);
-        }
-        let cluster_decision = self.decide_and_apply(name, &self.leader.agents.leader);
-        leader_decision.unwrap_or(cluster_decision)
-    }
-
-    /// Re-evaluates all pending changes after an agent that can become the leader joins, leaves or dies.
+    /// Re-evaluates all tasks after an agent that can become the leader joins, leaves or dies.
     pub fn handle_agents_changed(&mut self) {
-        for (name, _) in self.registry.tasks.clone().iter().filter(|(_, task)| task.has_unadopted_files()) {
-            self.registry.mark_changed(name);
-            self.decide_and_apply(name, &self.leader.agents.leader);
-        }
-    }
-
-    /// Creates a revision from each per-agent override that all voters share. Every voter must have reported its files.
-    pub fn adopt_shared_overrides(&mut self) {
-        let tasks = self.registry.tasks.clone();
-        for (name, _) in tasks.iter().filter(|(_, task)| !is_default(task.record.pending_changes.agent_overrides())) {
-            self.handle_event(name, Event::VotersReported);
-            self.decide_and_apply(name, &self.leader.agents.leader);
+        self.adoption.reports.retain(|agent, _| self.leader.agents.all.contains(agent));
+        for name in self.registry.tasks.clone().keys() {
+            self.reconcile(name);
         }
     }
 
@@ -85,7 +89,7 @@ impl<'a> Reconciler<'a> {
     pub fn handle_version_raised(&mut self) {
         for name in self.registry.tasks.clone().keys() {
             self.registry.mark_changed(name);
-            self.decide_and_apply(name, &self.leader.agents.leader);
+            self.reconcile(name);
         }
     }
 
@@ -104,12 +108,29 @@ impl<'a> Reconciler<'a> {
 
     /// Applies the leader's reloaded configuration and modules, and retries the revisions that failed validation.
     /// `keeps_instances` tells for which tasks that retry [is deferred](TaskRegistry::retry_or_defer).
-    pub fn reload(&mut self, specs: Vec<TaskSpec>, module_scans: ModuleScans, keeps_instances: impl Fn(&str) -> bool) {
+    ///
+    /// Returns the tasks whose new edit has no effect, because an operator owns them.
+    pub fn reload(
+        &mut self,
+        specs: Vec<TaskSpec>,
+        module_scans: ModuleScans,
+        keeps_instances: impl Fn(&str) -> bool,
+    ) -> Vec<TaskName> {
         let old_registry = self.registry.clone();
+        let mut unapplied = Vec::new();
+        if !self.leader.stores_modules {
+            self.adoption.gaps = rpds::RedBlackTreeMapSync::default();
+        }
         self.registry.set_local_specs(specs);
         self.registry.cache_module_scans(module_scans);
         for name in self.registry.names() {
-            self.record_local_config(&name, ReporterRole::Leader);
+            let is_edited = self.is_edited_since(&old_registry, &name);
+            self.reconcile(&name);
+            let context = self.context(&name);
+            if is_edited && context.operator_change().is_some() && !context.current_situation().matches_revision {
+                warn!(task = name.as_str(), "the edit has no effect, because an operator owns the task");
+                unapplied.push(name.clone());
+            }
             if let Some(previous) = old_registry.local_config.spec(&name) {
                 self.drop_replaced_secrets(previous);
             }
@@ -121,6 +142,18 @@ impl<'a> Reconciler<'a> {
                 self.registry.mark_changed(&name);
             }
         }
+        unapplied
+    }
+
+    /// Whether the leader's files for a task have changed in more than `enabled` and the providers, and still define it.
+    fn is_edited_since(&self, before: &TaskRegistry, name: &TaskName) -> bool {
+        let task = self.registry.entry(name);
+        let [old, new] = [before, &*self.registry].map(|registry| {
+            let spec = registry.local_config.spec(name).map(|spec| TaskSpec { enabled: true, ..portable_spec(spec) });
+            (spec, registry.local_config.files(name, &task).parts)
+        });
+        let is_edited = |(key, part)| key != PROVIDERS_PART && old.1.get(key).is_some_and(|old_part| old_part != part);
+        new.0.is_some() && new.0 != old.0 || new.1.iter().any(is_edited)
     }
 
     /// Drops each API-supplied secret that a reload changed in the leader's configuration, because the configured value
@@ -140,113 +173,134 @@ impl<'a> Reconciler<'a> {
     /// Stores a planned revision, unless its task got another revision after the plan.
     pub fn submit(&mut self, submission: &Submission) -> Result<(), RegistryError> {
         let name = &submission.spec.name;
-        match self.registry.submit(submission, self.leader)? {
-            SubmitOutcome::FromFiles { files, with_definition } => {
-                self.mark_adopted(name, files, with_definition);
-                let task = self.registry.entry(name);
-                if task.record.pending_changes.is_in_effect(&self.registry.local_config.files(name, &task)) {
-                    self.record_local_config(name, ReporterRole::Leader);
-                }
+        if let SubmitOutcome::FromFiles { files, with_definition } = self.registry.submit(submission, self.leader)? {
+            self.mark_adopted(name, files, with_definition);
+            if let Some(replaced) = submission.base_revision() {
+                let down = &self.leader.agents.down;
+                self.update(name, |ownership| ownership.mark_outdated(replaced.files(), down));
             }
-            SubmitOutcome::SupersedesFiles => {
-                self.handle_event(name, Event::Superseded);
-                self.handle_event(name, Event::CodeHashed);
-            }
-            SubmitOutcome::Independent => {}
         }
+        self.reconcile(name);
         Ok(())
     }
 
     /// Creates a task from the leader's files without waiting for other agents, unless files already defined it. This
-    /// is correct as long as no agent has reported its files. Files that need a reload create nothing.
-    pub fn create_from_first_files(&mut self, name: &TaskName) -> Decision {
-        if let Err(reason) = self.adoption_context(name).check_first_files() {
-            if reason == IgnoreReason::NeedsReload {
-                warn!(
-                    task = name.as_str(),
-                    "task not created yet because its files changed after this agent loaded them: run `quorate reload`"
-                );
-            }
-            return Decision::Ignore(reason);
+    /// is correct as long as no agent has reported its files. Returns whether the files still wait, such as for a reload.
+    pub fn create_from_first_files(&mut self, name: &TaskName) -> bool {
+        let is_defined = self.registry.entry(name).record.ownership.files_in_effect().definition.is_some();
+        if is_defined || self.registry.local_config.spec(name).is_none() {
+            return false;
         }
-        let decision = self.adoption_context(name).decide_for_leader_only();
-        self.apply(name, &decision);
-        // Files that wait must still count as a change.
-        if !matches!(decision, Decision::Ignore(IgnoreReason::ClusterVersion | IgnoreReason::MissingBlock)) {
-            self.assume_all_have_local_config(name);
+        let result = self.adopt(name);
+        match result {
+            // These files replace none.
+            Ok(()) => self.update(name, |ownership| *ownership = Ownership::new(ownership.files_in_effect().clone())),
+            Err(WaitReason::NeedsReload) => warn!(
+                task = name.as_str(),
+                "task not created yet because its files changed after this agent loaded them: run `quorate reload`"
+            ),
+            Err(_) => {}
         }
-        decision
+        result.is_err()
     }
 
-    /// Discards all reports about a task, and assumes that every agent has the leader's files. Those files are then
-    /// considered unchanged and create no revision.
-    pub fn assume_all_have_local_config(&mut self, name: &TaskName) {
-        self.handle_event(name, Event::Reset);
-    }
-
-    fn adoption_context<'b>(&'b self, name: &'b TaskName) -> AdoptionContext<'b> {
-        AdoptionContext::new(name, self.registry, self.leader)
-    }
-
-    /// Passes an event to the state machine and stores the resulting state.
-    pub(super) fn handle_event(&mut self, name: &TaskName, event: Event<'_>) {
-        let Some(pending_changes) = self.next_pending_changes(name, event) else { return };
-        self.registry.set_pending_changes(name, self.leader.origin.at, pending_changes);
-    }
-
-    /// Like [`Self::handle_event`], with another change of the task in the same edit.
-    fn handle_event_and_edit(&mut self, name: &TaskName, event: Event<'_>, change: impl FnOnce(&mut Task)) {
-        let Some(pending_changes) = self.next_pending_changes(name, event) else { return };
-        self.registry.edit(name, self.leader.origin.at, |task| {
-            change(task);
-            task.record.pending_changes = pending_changes;
-        });
-    }
-
-    fn next_pending_changes(&mut self, name: &TaskName, event: Event<'_>) -> Option<PendingChanges> {
-        self.adoption.handle(event, &AdoptionContext::new(name, self.registry, self.leader))
-    }
-
-    /// Decides whether the files of `agent` take effect, and applies that decision.
-    fn decide_and_apply(&mut self, name: &TaskName, agent: &str) -> Decision {
-        let was_settled = self.registry.entry(name).record.pending_changes.is_settled();
-        let decision = self.adoption_context(name).decide(agent);
-        self.apply(name, &decision);
-        if !was_settled {
-            self.handle_event(name, Event::Decided);
+    /// Applies the rules to a task.
+    pub fn reconcile(&mut self, name: &TaskName) {
+        let (task, at) = (self.registry.entry(name), self.leader.origin.at);
+        let mut ownership = task.record.ownership.clone();
+        let context = self.context(name);
+        let situation = context.current_situation();
+        ownership.end_shared_overrides(&situation);
+        let verdict = ownership.decide(&situation);
+        if verdict.has_caught_up
+            && let Some(revision) = task.operator_revision()
+        {
+            ownership.caught_up = revision.number;
         }
-        self.registry.record_new_blocks(name, self.leader.origin.at);
-        decision
-    }
-
-    /// Updates the registry if the decision is that files take effect.
-    fn apply(&mut self, name: &TaskName, decision: &Decision) {
-        if *decision == Decision::Ignore(IgnoreReason::ClusterVersion) {
+        self.update(name, |stored| *stored = ownership);
+        if verdict.progress == Progress::Due && self.adopt(name) == Err(WaitReason::ClusterVersion) {
             warn!(task = name.as_str(), "the task's configuration stays pending until the cluster version is raised");
         }
-        let Decision::Adopt(files, effect) = decision.clone() else { return };
-        let at = self.leader.origin.at;
-        if files.definition.is_some() && self.registry.restore_absent(name, at) {
-            return self.apply(name, &self.adoption_context(name).decide_after_return());
+
+        let context = self.context(name);
+        let situation = context.current_situation();
+        let mut ownership = context.task.record.ownership.clone();
+        ownership.record_voters(&situation);
+        match context.missing_packages(&situation) {
+            Some(keys) if keys.is_empty() => drop(self.adoption.gaps.remove_mut(name)),
+            Some(keys) => self.adoption.gaps.insert_mut(name.clone(), FilesGap::Packages(keys)),
+            None => {}
         }
+        self.update(name, |stored| *stored = ownership);
+        if verdict.progress != Progress::InEffect {
+            // The reason why the files wait may have changed.
+            self.registry.mark_changed(name);
+        }
+        self.registry.record_new_blocks(name, at);
+    }
+
+    fn context<'b>(&'b self, name: &'b TaskName) -> AdoptionContext<'b> {
+        AdoptionContext::new(name, self.adoption, self.registry, self.leader)
+    }
+
+    /// Changes what is stored about a task's files. A failover calls this for every task, so it copies no unchanged one.
+    fn update(&mut self, name: &TaskName, change: impl FnOnce(&mut Ownership)) {
+        let task = self.registry.entry(name);
+        let mut ownership = task.record.ownership.clone();
+        change(&mut ownership);
+        if task.record.ownership != ownership
+            || task.desired().is_some_and(|it| !task.record.matches_schedule(&it.spec))
+        {
+            self.registry.edit(name, self.leader.origin.at, |task| task.record.ownership = ownership);
+        }
+    }
+
+    /// Makes the leader's files take effect.
+    fn adopt(&mut self, name: &TaskName) -> Result<(), WaitReason> {
+        let LeaderInfo { agents, origin, stores_modules, .. } = self.leader;
+        let mut effect = self.context(name).effect()?;
+        if self.registry.local_config.spec(name).is_some() && self.registry.restore_absent(name, origin.at) {
+            let task = self.registry.entry(name);
+            if task.record.ownership.is_in_effect(&self.registry.local_config.files(name, &task)) {
+                self.update(name, |ownership| ownership.mark_outdated(Files::default(), &agents.down));
+                return Ok(());
+            }
+            effect = self.context(name).effect()?;
+        }
+        let task = self.registry.entry(name);
+        let mut files = self.registry.local_config.files(name, &task);
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {
                 self.registry.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
             }
-            AdoptionEffect::Remove if self.leader.stores_modules => {
-                self.handle_event_and_edit(name, Event::Removed(files), |task| task.leave_files(at));
-            }
-            AdoptionEffect::Remove => self.handle_event_and_edit(name, Event::Removed(files), Task::delete),
-            AdoptionEffect::KeepOverride => {
-                self.handle_event(name, Event::TookEffect(files));
-                self.handle_event(name, Event::CodeHashed);
+            AdoptionEffect::Remove => self.registry.edit(name, origin.at, |task| {
+                if *stores_modules {
+                    task.leave_files(origin.at);
+                    task.record.ownership.set_in_effect(files, &agents.down);
+                } else {
+                    task.delete();
+                    task.record.ownership = Ownership::default();
+                }
+            }),
+            AdoptionEffect::KeepRevision => {
+                let is_own = task.is_file_defined() && !task.record.deleted;
+                let local_spec = self.registry.local_config.spec(name).filter(|_| is_own).cloned();
+                let mut parts = task.record.ownership.files_in_effect().parts.clone();
+                // The files of a deleted task have no module.
+                if is_own || !self.registry.local_config.redefines(name, &task) {
+                    parts.append(&mut files.parts);
+                }
+                self.record_files(name, Files { parts, ..files }, |task| {
+                    local_spec.inspect(|spec| task.record.update_from_config(spec));
+                });
             }
         }
+        Ok(())
     }
 
-    /// Records that the latest revision was created from the leader's `files`. For `with_definition`, see
-    /// [`AdoptionEffect::Revise`].
+    /// Records that the latest revision was created from the leader's `files`, which therefore own the task. For
+    /// `with_definition`, see [`AdoptionEffect::Revise`].
     fn mark_adopted(&mut self, name: &TaskName, mut files: Files, with_definition: bool) {
         let local_spec = if with_definition { self.registry.local_config.spec(name).cloned() } else { None };
         // The revision keeps the packages that this agent is missing.
@@ -254,22 +308,33 @@ impl<'a> Reconciler<'a> {
         for (key, digest) in stored_parts {
             files.parts.entry(key).or_insert(digest);
         }
-        let definition = files.definition;
-        let at = self.leader.origin.at;
-        self.handle_event_and_edit(name, Event::TookEffect(files), |Task { record, .. }| {
+        self.record_files(name, files, |task| {
+            if let Some(number) = task.operator_revision().map(|revision| revision.number) {
+                task.record.ownership.caught_up = number;
+            }
             if let Some(local_spec) = local_spec {
+                let record = &mut task.record;
                 record.update_from_config(&local_spec);
                 record.directory = None;
                 record.absence = None;
                 let (_, configured_secrets) = Secrets::split(&local_spec);
                 record.secrets.0.retain(|name, _| !configured_secrets.0.contains_key(name));
-            } else if definition.is_none() {
-                record.begin_absence(at);
-                if let TaskOrigin::Api { shadow, .. } = &mut record.origin {
+            }
+        });
+    }
+
+    /// Records that `files` took effect, in one edit with another change of the task.
+    fn record_files(&mut self, name: &TaskName, files: Files, change: impl FnOnce(&mut Task)) {
+        let LeaderInfo { agents, origin, .. } = self.leader;
+        self.registry.edit(name, origin.at, |task| {
+            change(task);
+            if files.definition.is_none() {
+                task.record.begin_absence(origin.at);
+                if let TaskOrigin::Api { shadow, .. } = &mut task.record.origin {
                     *shadow = None;
                 }
             }
+            task.record.ownership.set_in_effect(files, &agents.down);
         });
-        self.handle_event(name, Event::CodeHashed);
     }
 }

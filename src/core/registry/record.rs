@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Absence, PendingChanges, RevisionOutcome, Secrets, TaskDirectory};
+use super::{Absence, Ownership, RetiredAddress, RevisionOutcome, Secrets, TaskDirectory};
 use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Work};
 use crate::extensible::{UnknownFields, is_default};
@@ -60,10 +60,10 @@ pub struct TaskRecord {
     /// The outcome of each revision, by its number.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outcomes: BTreeMap<u64, RevisionOutcome>,
-    /// Each agent's files, and the pending changes.
+    /// The files in effect, and whether they own the task.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "offers")]
-    pub(crate) pending_changes: PendingChanges,
+    pub(crate) ownership: Ownership,
     /// The secrets supplied through the API. They are not versioned, so a rollback never restores an old password.
     #[serde(default, skip_serializing_if = "is_default")]
     pub secrets: Secrets,
@@ -74,6 +74,9 @@ pub struct TaskRecord {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "redeployed")]
     pub redeployed_revision: u64,
+    /// The provider addresses that the task has moved away from.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retired_addresses: Vec<RetiredAddress>,
     /// What the name had when it left the configuration files, if it can still return.
     #[serde(default, skip_serializing_if = "is_default")]
     pub absence: Option<Arc<Absence>>,
@@ -96,10 +99,11 @@ impl Default for TaskRecord {
             id: TaskId::default(),
             current: 0,
             outcomes: BTreeMap::new(),
-            pending_changes: PendingChanges::default(),
+            ownership: Ownership::default(),
             secrets: Secrets::default(),
             directory: None,
             redeployed_revision: 0,
+            retired_addresses: Vec::new(),
             absence: None,
             unknown: UnknownFields::default(),
         }

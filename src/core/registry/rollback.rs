@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Task, TaskOrigin, TaskRegistry, TaskRevision};
+use super::{Task, TaskRegistry, TaskRevision};
 use crate::revision::RevisionCause;
 use crate::task::TaskName;
 
@@ -91,37 +91,17 @@ impl Task {
         }
     }
 
-    /// Whether a rollback is in effect and the agents' files still differ from it.
+    /// Whether a rollback is in effect and the agents' files have not caught up with it.
     pub fn files_are_rolled_back(&self) -> bool {
-        self.last_change().is_some_and(|change| change.cause == RevisionCause::Rollback) && self.overrides_files()
+        let has_files = |it: &TaskRevision| self.is_file_defined() || it.module.is_some() && !it.has_uploaded_module();
+        self.operator_revision().is_some_and(|it| it.cause == RevisionCause::Rollback && has_files(it))
     }
 
-    /// Whether a deployment or rollback made the task differ from the files that last took effect.
-    pub(super) fn overrides_files(&self) -> bool {
-        let is_operator_change = self.is_set_by_operator();
-        let pending_changes = &self.record.pending_changes;
-        match (self.latest(), &self.record.origin) {
-            (Some(latest), TaskOrigin::Files { enabled, .. }) if is_operator_change => {
-                // Changing `enabled` in the configuration does not create a revision.
-                let mut revision = TaskRevision::clone(latest);
-                revision.spec.enabled = *enabled;
-                revision.has_uploaded_module()
-                    || revision.uploaded_program.is_some()
-                    || !pending_changes.is_in_effect(&revision.files())
-            }
-            (Some(latest), TaskOrigin::Api { .. }) if is_operator_change && !latest.has_uploaded_module() => {
-                let mut files = latest.files();
-                files.definition = pending_changes.files_in_effect().definition;
-                !pending_changes.is_in_effect(&files)
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the task's last change was a deployment, a rollback or its deletion.
-    pub(super) fn is_set_by_operator(&self) -> bool {
-        self.record.deleted
-            || self.last_change().is_some_and(|it| matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback))
+    /// Returns the deployment or rollback that makes an operator the task's owner.
+    pub(super) fn operator_revision(&self) -> Option<&Arc<TaskRevision>> {
+        let is_operators =
+            |it: &&Arc<TaskRevision>| matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback);
+        self.last_change().filter(is_operators).filter(|it| it.number > self.record.ownership.caught_up)
     }
 
     /// Returns the latest revision, ignoring upgrades, which might have changed nothing but pinned versions.

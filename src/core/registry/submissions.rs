@@ -33,7 +33,7 @@ pub enum Source {
     /// The earlier revision with this number, or [`Task::rollback_target`].
     Rollback(Option<u64>),
     /// The latest modules and providers that the constraints allow, plus any of the leader's files that no revision has
-    /// used.
+    /// used, unless an operator owns the task.
     Upgrade,
 }
 
@@ -48,6 +48,8 @@ pub struct Submission {
     pub inputs: Option<Fingerprint>,
     /// The task directory that the revision was sent from.
     pub directory: Option<TaskDirectory>,
+    /// The commit that the sender has recorded for that directory.
+    pub recorded_commit: Option<String>,
     source: Source,
     /// The leader's files, if the revision was created from them.
     files: Option<Files>,
@@ -64,9 +66,7 @@ pub struct Submission {
 pub(super) enum SubmitOutcome {
     /// The revision comes from these files. `with_definition`: see [`super::AdoptionEffect::Revise`].
     FromFiles { files: Files, with_definition: bool },
-    /// The revision is newer than the files, so an edit that no run has noticed yet must not undo it.
-    SupersedesFiles,
-    /// The submission created a task through the API, or only updated pinned versions.
+    /// The revision comes from a request, or only updates pinned versions.
     Independent,
 }
 
@@ -126,18 +126,13 @@ impl Submission {
         }
     }
 
-    /// Whether one of the task's revisions already used this module, or a rollback reverted it.
+    /// Whether one of the task's revisions already used this module.
     fn is_previous_module(&self, module_scan: &ModuleScan) -> bool {
         let task = &self.base;
         let matches_files =
             |files: &Files| module_scan.digests.iter().all(|(key, digest)| files.parts.get(key) == Some(digest));
-        let in_effect = &task.record.pending_changes.files_in_effect().parts;
-        let is_unedited = |(key, digest): (&String, &Digest)| {
-            in_effect.get(key) == Some(digest) || task.has_adopted_code(key, module_scan)
-        };
         module_scan.digests.values().any(|digest| task.has_replaced(*digest))
             || task.revisions.iter().any(|revision| matches_files(&revision.files()))
-            || task.files_are_rolled_back() && module_scan.digests.iter().all(is_unedited)
     }
 }
 
@@ -196,15 +191,14 @@ impl TaskRegistry {
         let id = TaskId(leader.origin.epoch, self.version);
         self.edit(&revision.spec.name.clone(), leader.origin.at, |task| {
             if task.record.deleted {
-                let pending_changes = std::mem::take(&mut task.record.pending_changes);
+                let ownership = std::mem::take(&mut task.record.ownership);
                 *task = Task {
-                    record: TaskRecord { id, pending_changes, deleted: false, ..TaskRecord::default() },
+                    record: TaskRecord { id, ownership, deleted: false, ..TaskRecord::default() },
                     revisions: Vec::new(),
                 };
             }
-            match task.latest().filter(|it| it.rejection.is_none() && it.digest() == revision.digest()) {
-                Some(_) => task.record.pending_changes.close_all(),
-                None => task.push(revision),
+            if !task.latest().is_some_and(|it| it.rejection.is_none() && it.digest() == revision.digest()) {
+                task.push(revision);
             }
         });
     }
@@ -290,13 +284,14 @@ impl TaskRegistry {
                 local_definition_digest: self.local_config.digest(name),
                 inputs: None,
                 directory: None,
+                recorded_commit: None,
                 base: task,
             }),
         }
     }
 
     /// Returns the definition for an upgrade that uses the leader's files. Returns `None` if those files are older than
-    /// the desired revision or its module was uploaded, in which case the upgrade only updates pinned versions.
+    /// the desired revision, its module was uploaded, or an operator owns the task. Then the upgrade only updates pinned versions.
     fn spec_for_upgrade<'a>(&'a self, task: &Task, desired: &'a TaskRevision) -> Option<&'a TaskSpec> {
         let name = &desired.spec.name;
         let has_local_definition = |it: &TaskRevision| it.files().definition == self.local_config.digest(name);
@@ -313,7 +308,7 @@ impl TaskRegistry {
         let is_outdated = providers.definition(spec).is_some_and(|source| task.has_replaced(source.digest()))
             || task.has_replaced(Digest::of(&super::plain_variables(spec)))
             || providers != desired.providers && task.revisions.iter().any(|it| it.providers == providers);
-        (!is_outdated && !desired.has_uploaded_module()).then_some(spec)
+        (!is_outdated && !desired.has_uploaded_module() && task.operator_revision().is_none()).then_some(spec)
     }
 
     /// Returns the program in a request's definition, if this or an earlier deployment changed it.
@@ -388,7 +383,7 @@ impl TaskRegistry {
         if matches!(record.origin, TaskOrigin::Api { .. })
             && (directory_changed || matches!(source, Source::Uploaded { .. }))
         {
-            record.pending_changes.reset_parts(&revision.files().parts);
+            record.ownership.reset_parts(&revision.files().parts);
         }
         if is_new {
             record.last_change =
@@ -398,18 +393,15 @@ impl TaskRegistry {
         if matches!(source, Source::Uploaded { .. }) {
             self.record_deployed(submission, at);
         }
-        if is_new || changes_only_pins || !self.rules.is_enabled(Rule::RevisionClosesPendingChanges) {
-            return Ok(SubmitOutcome::Independent);
-        }
-        // The revision supersedes the module that the leader had when it was planned.
-        if let Some(module_scan) = &submission.module_scan
+        // The files must not count as matching the revision while the leader's module has an earlier edit.
+        if let Some(module_scan) = submission.module_scan.as_ref().filter(|_| !changes_only_pins)
             && submission.local_definition_digest == self.local_config.digest(name)
             && let Some(request) = self.local_config.scan_request(name, &self.entry(name))
             && request.paths.get(name.as_str()) == module_scan.paths.get(name.as_str())
         {
             self.local_config.cache_module_scan(name, module_scan.clone());
         }
-        Ok(SubmitOutcome::SupersedesFiles)
+        Ok(SubmitOutcome::Independent)
     }
 
     /// Retains the revision of a run whose task is removed or not yet created, so that its pinned versions stay with
@@ -459,10 +451,10 @@ impl TaskRegistry {
         if !self.is_known(to) {
             self.edit(to, at, |task| task.revisions = vec![previous.clone()]);
         } else if let Some(revision) = self.revision(to).and_then(|desired| desired.with_pins_of(previous)) {
-            self.add(
-                TaskRevision { author: format!("state move from {from}"), cause: RevisionCause::Edit, ..revision },
-                leader,
-            );
+            // The task keeps its owner.
+            let is_operators = self.entry(to).operator_revision().is_some();
+            let cause = if is_operators { RevisionCause::Upgrade } else { RevisionCause::Edit };
+            self.add(TaskRevision { author: format!("state move from {from}"), cause, ..revision }, leader);
             // Runs must not fall back to a revision with different pinned versions.
             self.edit(to, at, |task| task.record.current = task.latest().map_or(0, |latest| latest.number));
         }

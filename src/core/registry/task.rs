@@ -27,14 +27,9 @@ pub struct Task {
 }
 
 impl Task {
-    /// Whether an agent's files for this task differ from those in effect.
-    pub(crate) fn has_unadopted_files(&self) -> bool {
-        !self.record.pending_changes.is_settled()
-    }
-
     /// Returns the digest of a module package in the files that last took effect.
     pub fn adopted_package_digest(&self, key: &str) -> Option<Digest> {
-        self.record.pending_changes.files_in_effect().parts.get(key).copied()
+        self.record.ownership.files_in_effect().parts.get(key).copied()
     }
 
     /// Returns the last validated revision, or the only one that can run. `None` if the task does not exist.
@@ -110,14 +105,18 @@ impl Task {
     }
 
     /// Whether the change from `before` resolves a conflict between the leader's files and the revision: either the
-    /// task has a new revision, or the leader now has the files in effect.
-    pub fn resolves_file_conflict(&self, before: &Self, leader: &str) -> bool {
-        let leader_is_current =
-            |task: &Self| task.record.pending_changes.is_in_effect(task.record.pending_changes.files_of(leader));
+    /// task has a new revision, or all voters now have the files in effect.
+    pub fn resolves_file_conflict(&self, before: &Self) -> bool {
         let is_newer = self.latest().map(|it| it.number) > before.latest().map(|it| it.number);
+        let has_settled = before.record.ownership.has_outdated_files() && !self.record.ownership.has_outdated_files();
         let has_existed =
             !before.record.deleted || !before.revisions.is_empty() || before.record.id != TaskId::default();
-        has_existed && (is_newer || leader_is_current(self) && !leader_is_current(before))
+        has_existed && (is_newer || has_settled)
+    }
+
+    /// Whether the API created this task under the name of a deleted one that the files still define.
+    pub(super) fn is_replacement(&self) -> bool {
+        !self.is_file_defined() && self.record.ownership.files_in_effect().definition.is_some()
     }
 
     /// Adds the next revision. It becomes current immediately, unless it needs validation and the current one is valid.
@@ -130,7 +129,6 @@ impl Task {
         }
         self.record.outcomes.insert(revision.number, RevisionOutcome::NotRun);
         self.revisions.push(revision.into());
-        self.record.pending_changes.close_all();
         self.prune();
     }
 
@@ -146,14 +144,22 @@ impl Task {
     }
 
     /// Drops the revisions that contain the value of a now-sensitive variable, and the oldest ones over the limit. The
-    /// limit never drops the current revision, or the rollback target now or after the next edit.
+    /// limit never drops the current revision, the rollback target now or after the next edit, or one that decides who
+    /// owns the task.
     fn prune(&mut self) {
         let Some(current) = self.current().cloned() else { return };
         let sensitive = &current.spec.run.sensitive;
         let reveals_secret = |it: &TaskRevision| plain_variables(&it.spec).keys().any(|name| sensitive.contains(name));
         self.revisions.retain(|it| it.number >= current.number || !reveals_secret(it));
         while self.revisions.len() > REVISIONS_MAX {
-            let protected = [Some(&current), self.rollback_target(), self.last_working(&self.revisions)];
+            let protected = [
+                Some(&current),
+                self.rollback_target(),
+                self.last_working(&self.revisions),
+                self.operator_revision(),
+                self.rolled_back_revision(),
+                self.last_rollback(),
+            ];
             let is_protected = |number| protected.iter().flatten().any(|it| it.number == number);
             let Some(oldest) = self.revisions.iter().position(|it| !is_protected(it.number)) else { break };
             self.revisions.remove(oldest);
@@ -172,9 +178,10 @@ impl Task {
             }
             revisions.push(current.clone());
         }
-        let TaskRecord { id, pending_changes, absence, .. } = std::mem::take(&mut self.record);
-        *self = Self { record: TaskRecord { id, pending_changes, absence, ..TaskRecord::default() }, revisions };
-        self.record.pending_changes.reset_parts(&[].into());
+        let TaskRecord { id, ownership, absence, .. } = std::mem::take(&mut self.record);
+        *self = Self { record: TaskRecord { id, ownership, absence, ..TaskRecord::default() }, revisions };
+        self.record.ownership.reset_parts(&[].into());
+        self.record.ownership.caught_up = 0;
     }
 
     /// Whether the entry has no data to retain.
@@ -182,6 +189,6 @@ impl Task {
         self.record.deleted
             && self.revisions.is_empty()
             && self.record.absence.is_none()
-            && self.record.pending_changes == super::PendingChanges::default()
+            && self.record.ownership == super::Ownership::default()
     }
 }

@@ -1,6 +1,6 @@
 //! A task revision: the complete definition, including module files and provider versions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,10 +38,6 @@ const CONFIG_KEY_NAMES: [(&str, &str); 12] = [
     ("skips_refresh", "refresh"),
     ("keeps_instances", "guard_mode"),
 ];
-
-/// The hash of each key, variable and file that differs between two revisions. `None` if the item is absent or its hash
-/// is unknown.
-pub(super) type Differences = BTreeMap<String, Option<Digest>>;
 
 /// A task's complete definition at one point in time. Immutable, except that its first run adds what `terraform init`
 /// fetched.
@@ -348,7 +344,7 @@ impl TaskRevision {
 
     /// Returns the names of the keys, variables, files and providers that differ from an earlier revision.
     pub fn changes_from(&self, before: &Self) -> Vec<String> {
-        let mut names: Vec<String> = Self::differences(Some(self), Some(before)).into_keys().collect();
+        let mut names: Vec<String> = self.differences(before).into_iter().collect();
         if self.uploaded_program != before.uploaded_program && !names.iter().any(|name| name == "command") {
             names.push("command".to_owned());
         }
@@ -372,17 +368,22 @@ impl TaskRevision {
             let module = it.module.as_ref().filter(|module| module.definition.is_local())?;
             Some(module.packages.get(it.spec.name.as_str())?.digest)
         };
-        package(self) == package(other) && Self::differences(Some(self), Some(other)).is_empty()
+        package(self) == package(other) && self.differences(other).is_empty()
     }
 
-    /// Returns the items of `this` that differ from `other`, ignoring pinned versions.
-    pub(super) fn differences(this: Option<&Self>, other: Option<&Self>) -> Differences {
-        let per_file = [this, other].into_iter().flatten().all(|it| !it.listing.is_empty());
-        let [this, other] = [this, other].map(|it| it.map_or_default(|it| it.item_hashes(per_file)));
-        let names = this.keys().chain(other.keys()).filter(|name| this.get(*name) != other.get(*name));
-        // A package hash does not identify which files were edited.
-        let value = |name: &String| if name.starts_with("module ") { None } else { this.get(name).copied() };
-        names.map(|name| (name.clone(), value(name))).collect_map()
+    /// Whether this revision has the task block and variables of `spec`, apart from the global defaults that `spec`
+    /// inherits.
+    pub(crate) fn has_same_block(&self, spec: &TaskSpec) -> bool {
+        let mut revision_spec = TaskSpec { enabled: spec.enabled, ..portable_spec(&self.spec) };
+        revision_spec.run.inherited.clone_from(&spec.run.inherited);
+        revision_spec.block_digest() == portable_spec(spec).block_digest()
+    }
+
+    /// Returns the items that differ between two revisions, ignoring pinned versions.
+    fn differences(&self, other: &Self) -> BTreeSet<String> {
+        let per_file = !self.listing.is_empty() && !other.listing.is_empty();
+        let [this, other] = [self, other].map(|it| it.item_hashes(per_file));
+        this.keys().chain(other.keys()).filter(|name| this.get(*name) != other.get(*name)).cloned().collect_set()
     }
 
     /// Hashes each key, variable and local package under the name that users know. With `per_file`, each file of the

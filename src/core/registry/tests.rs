@@ -1,11 +1,13 @@
 //! Task registry tests. `adoption` covers the rules for configuration files, and the simulator tests them under faults
 //! (`tests/sim/agent/stories.rs`).
 
+mod addresses;
 mod adoption;
 mod provider_blocks;
+mod release_0_9;
+mod repository;
 mod returns;
 mod rollback;
-mod variants;
 mod version;
 
 use super::*;
@@ -73,12 +75,36 @@ impl Cluster {
         self.adoption = Adoption::default();
         (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);
         for name in self.registry.names() {
-            self.reconciler().record_local_config(&name, ReporterRole::NewMachine);
+            self.reconciler().take_over(&name);
         }
     }
 
-    fn reload(&mut self, files: &[TaskSpec]) {
-        self.reconciler().reload(files.to_vec(), ModuleScans::new(), |_| false);
+    /// Returns the tasks whose edit an operator's change holds back.
+    fn reload(&mut self, files: &[TaskSpec]) -> Vec<TaskName> {
+        self.reconciler().reload(files.to_vec(), ModuleScans::new(), |_| false)
+    }
+
+    fn report(&mut self, agent: &str, config: LocalConfig) {
+        let own = TaskRegistry::new(config, Rules::default());
+        let report = StoredTasks::read(self.store(), &mut BTreeMap::new()).registry(&own).compare_files(agent).report;
+        self.reconciler().record_report(report);
+    }
+
+    /// Lets both followers report the leader's configuration.
+    fn followers_catch_up(&mut self) {
+        for agent in
+            self.leader.agents.all.clone().iter().filter(|it| **it != self.leader.agents.leader).collect::<Vec<_>>()
+        {
+            self.report(agent, self.registry.local_config.clone());
+        }
+    }
+
+    fn held_back(&self, name: &str) -> Option<HeldBack> {
+        self.adoption.held_back(&name.into(), &self.registry, &self.leader)
+    }
+
+    fn due_definition(&self, name: &str) -> Option<&TaskSpec> {
+        self.adoption.due_definition(&name.into(), &self.registry, &self.leader)
     }
 
     fn submit(&mut self, name: &str, source: Source) -> Result<(), RegistryError> {
@@ -141,7 +167,7 @@ fn a_runtime_enabled_override_lasts_until_the_configured_value_changes() {
 }
 
 #[test]
-fn a_runtime_deletion_or_replacement_persists_until_the_config_files_change() {
+fn a_runtime_deletion_or_replacement_lasts_until_an_operator_selects_the_files() {
     let mut cluster = Cluster::new(&[command("a", "1")]);
     let first = cluster.registry.id("a");
     cluster.registry.delete(&"a".into(), String::new(), 0).unwrap();
@@ -151,10 +177,24 @@ fn a_runtime_deletion_or_replacement_persists_until_the_config_files_change() {
     assert_eq!((cluster.names(), cluster.registry.deleted_task_names()), (vec!["b".to_owned()], vec!["a".into()]));
     cluster.send(&command("a", "mine")).unwrap();
     assert_ne!(cluster.registry.id("a"), first);
-    for (files, expected) in [(vec![command("a", "1")], "mine"), (vec![], "mine"), (vec![command("a", "2")], "2")] {
+    for files in [vec![command("a", "1")], vec![], vec![command("a", "2")]] {
         cluster.reload(&files);
-        assert_eq!(cluster.registry.tasks(), [command("a", expected)]);
+        assert_eq!(cluster.registry.tasks(), [command("a", "mine")]);
     }
+    assert_eq!(cluster.held_back("a"), Some(HeldBack::Deleted));
+    cluster.submit("a", Source::Files).unwrap();
+    cluster.reload(&[command("a", "3")]);
+    assert_eq!((cluster.registry.tasks(), cluster.held_back("a")), (vec![command("a", "3")], None));
+}
+
+#[test]
+fn files_that_define_a_name_for_the_first_time_take_over_its_task() {
+    let mut cluster = Cluster::new(&[]);
+    for argument in ["created", "deployed"] {
+        cluster.send(&command("a", argument)).unwrap();
+    }
+    assert!(cluster.reload(&[command("a", "files")]).is_empty());
+    assert_eq!(cluster.registry.tasks(), [command("a", "files")]);
 }
 
 #[test]
@@ -165,6 +205,7 @@ fn deleting_an_api_task_and_its_state_leaves_no_records() {
     cluster.registry.delete(&"m".into(), String::new(), 0).unwrap();
     cluster.take_over("a2", &[]);
     assert_eq!(cluster.registry.removed_task_revisions().count(), 1);
+    cluster.followers_catch_up();
     cluster.registry.record_state_deleted(&"m".into(), None, &cluster.leader);
     assert_eq!(cluster.store(), &Values::new());
 }
@@ -196,19 +237,6 @@ fn differing_config_files_are_reported_and_do_not_take_effect() {
     ];
     assert_eq!(cluster.registry.differences(), expected.map(|(name, how)| (name.into(), how)).into());
     assert_eq!(cluster.registry.tasks(), before);
-}
-
-#[test]
-fn an_edit_to_outdated_files_takes_effect_once_no_outdated_value_remains() {
-    let files = |zone, size| [module(&[("zone", zone), ("size", size)])];
-    let mut cluster = Cluster::new(&files("1", "1"));
-    cluster.reload(&files("2", "1"));
-    cluster.take_over("a2", &files("1", "1"));
-    cluster.reload(&files("1", "5"));
-    assert_eq!(cluster.registry.tasks(), files("2", "1"));
-    assert_eq!(cluster.adoption.first_outdated_item("m").unwrap(), "variables.zone");
-    cluster.reload(&files("3", "5"));
-    assert_eq!(cluster.registry.tasks(), files("3", "5"));
 }
 
 #[test]
@@ -339,19 +367,6 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
     let upgrade = registry.plan(&"m".into(), Source::Upgrade, String::new(), &leader).unwrap();
     assert_eq!(upgrade.spec, ran, "an upgrade takes no outdated files");
     assert_eq!((registry.tasks(), registry.revision("m").unwrap().id()), (vec![ran], Some(old.id())));
-}
-
-#[test]
-fn a_task_of_an_earlier_release_keeps_the_arguments_of_each_agent() {
-    let mut cluster = Cluster::new(&[command("a", "old")]);
-    cluster.registry.edit(&"a".into(), 0, |task| task.record.id = TaskId::default());
-    cluster.reload(&[command("a", "a1")]);
-    cluster.take_over("a3", &[command("a", "old")]);
-    assert_eq!(cluster.registry.tasks(), [command("a", "a1")], "outdated arguments do not come back");
-    cluster.take_over("a2", &[command("a", "a2")]);
-    assert_eq!(cluster.registry.tasks(), [command("a", "a2")]);
-    cluster.send(&command("a", "sent")).unwrap();
-    assert_eq!(cluster.registry.tasks(), [command("a", "sent")]);
 }
 
 #[test]

@@ -81,7 +81,7 @@ obstacles! {
     Target = "target", stops DEVICE_RUNS, waiver None, Delay, [];
     /// The latest revision failed validation. Runs use the previous revision.
     RevisionRejected = "revision-rejected", stops NONE, waiver None, OutOfSync, [AboutEdit, Partial];
-    /// An agent has a pending configuration change that has not taken effect.
+    /// The leader's files wait for a reload, a provider block or a cluster version.
     FilesWait = "files-wait", stops NONE, waiver None, OutOfSync, [NeedsChange, AboutEdit, Partial];
     /// A query is failing, so changes go undetected. Runs use its last response.
     SourceFailing = "source-failing", stops NONE, waiver None, OutOfSync, [Partial];

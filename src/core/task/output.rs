@@ -15,6 +15,7 @@ use super::manual::ManualRun;
 use super::report::{RunEvent, RunResult};
 use super::sync::OutOfSync;
 use crate::definition::fingerprint::Fingerprint;
+use crate::definition::provider_addresses::RetiredAddress;
 use crate::definition::run_data::{InputBlock, InputData, input_blocks, variables};
 use crate::definition::spec::TaskSpec;
 use crate::definition::{Data, Query};
@@ -126,6 +127,9 @@ pub struct ExecutorOptions {
     /// configuration files, if defined there.
     #[serde(rename = "variants")]
     pub overrides: Vec<[u8; 16]>,
+    /// The executor rejects the run if it has one of these addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retired_addresses: Vec<RetiredAddress>,
 }
 
 /// When a run was triggered, on the `Now::mono` clock.

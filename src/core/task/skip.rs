@@ -11,7 +11,7 @@ use crate::definition::Fingerprint;
 use crate::rollout::RolloutOrder;
 
 /// Whether a scheduled run has anything to do. As in CTS, a module that uses Consul data is skipped if none of its
-/// inputs changed. A command runs at every scheduled time.
+/// inputs changed, unless the module was edited. A command runs at every scheduled time.
 pub(super) fn tick_needs_run(task_state: &TaskState, sources: &Sources) -> bool {
     let spec = &task_state.definition.spec;
     let history = &task_state.history;
@@ -23,7 +23,12 @@ pub(super) fn tick_needs_run(task_state: &TaskState, sources: &Sources) -> bool 
     let is_out_of_sync =
         !history.latest_run_only_planned() && (attempts.has_run_since_success() || history.saved().sync.needs_run());
     let must_remove_kept = task_state.keeping.is_none() && sources.order.may_have_kept(&spec.name);
-    runs_at_every_tick || has_new_inputs || must_remove_kept || is_state_uncertain || is_out_of_sync
+    runs_at_every_tick
+        || has_new_inputs
+        || task_state.definition.has_module_edit
+        || must_remove_kept
+        || is_state_uncertain
+        || is_out_of_sync
 }
 
 /// Returns the fingerprint for which the starting attempt can be skipped, or `None` if it must run.

@@ -218,6 +218,8 @@ pub(super) struct TaskDefinition {
     pub(super) revisions_with_same_effect: Vec<u64>,
     /// The number and time of the revision, if there is an earlier one to roll back to.
     pub(super) revertible_revision: Option<(u64, i64)>,
+    /// Whether the next run will find an edit of the leader's module.
+    pub(super) has_module_edit: bool,
 }
 
 /// A task's lifecycle stage, from creation to removal.
@@ -302,6 +304,7 @@ impl TaskState {
                 revision: None,
                 revisions_with_same_effect: Vec::new(),
                 revertible_revision: None,
+                has_module_edit: false,
                 queries: spec.queries(),
                 spec: Arc::new(spec),
             },

@@ -116,6 +116,9 @@ impl StartRecord {
                 return Err(Providers::missing_block_reason(missing_provider));
             }
         }
+        if let Some(address) = terraform.addresses().find_retired(&self.executor_options.retired_addresses, &spec) {
+            return Err(address.reason());
+        }
         let (trigger, kind) = match Trigger::parse(&self.trigger) {
             Some(trigger) => (trigger, RunKind::from_trigger(trigger)),
             None if self.trigger == INSPECTION => (Trigger::Request, RunKind::Inspect),

@@ -1,7 +1,7 @@
 //! Hashes and archives the local module directories on this agent's disk.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,28 +154,15 @@ impl LocalModuleReader {
             if let Some(digests) = *cache.digests.entry(path.clone()).or_insert_with(|| self.sources.digests(path)) {
                 scan.digests.insert(key.clone(), self.stored_digest(request, key, digests.all_files));
                 scan.code_digests.insert(key.clone(), digests.code);
-                scan.legacy_code_digests.insert(key.clone(), digests.legacy_code);
             }
         }
         if should_pack && scan.differs_from(&request.task) {
             scan.packed = match &request.last_scan.packed {
                 Some(last_packed) if request.last_scan.digests == scan.digests => Some(last_packed.clone()),
-                _ => Some(self.with_removed_files(request, self.pack_cached(&request.spec, &mut scan, cache)).into()),
+                _ => Some(self.pack_cached(&request.spec, &mut scan, cache).into()),
             };
         }
         scan
-    }
-
-    /// Adds files to [`PackedModule::unused`] that were deleted since an earlier revision and that the module does not
-    /// use.
-    fn with_removed_files(&self, request: &ModuleScanRequest, mut packed: PackedModule) -> PackedModule {
-        let previous_files = request.task.revisions.iter().flat_map(|revision| revision.listing.keys());
-        let removed_files: BTreeSet<String> =
-            previous_files.filter(|file| !packed.file_hashes.contains_key(*file)).cloned().collect_set();
-        if let Some(path) = request.paths.get(request.spec.name.as_str()).filter(|_| !removed_files.is_empty()) {
-            packed.unused = self.sources.unused_files(path, removed_files);
-        }
-        packed
     }
 
     /// Returns the digest that the cluster has stored for a module package. This is the locally computed digest, unless
@@ -234,7 +221,6 @@ impl LocalModuleReader {
         }
         if let Some(path) = scan.paths.get(spec.name.as_str()) {
             packed.file_hashes = self.sources.list(path).unwrap_or_default();
-            packed.unused = self.sources.unused_files(path, BTreeSet::new());
         }
         PackedModule { module_hash: module_hash(spec), ..packed }
     }

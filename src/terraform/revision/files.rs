@@ -60,8 +60,6 @@ pub struct PackageDigests {
     pub all_files: Digest,
     /// The hash excluding unused documents, backups and dotfiles, and files that appeared during a run.
     pub code: Digest,
-    /// `code` as release 0.4 computed it, with all backups and dotfiles.
-    pub legacy_code: Digest,
 }
 
 /// The hash of a file's content, and its mode.
@@ -119,7 +117,7 @@ impl Files {
         let items = entries.into_iter().zip(roles).map(file).collect();
         let mut files = Self { items, uses, run_generated: BTreeSet::new(), unused: BTreeSet::new() };
         if tree.is_local {
-            files.unused = files.find_unused(tree, BTreeSet::new());
+            files.unused = files.find_unused(tree);
         }
         files
     }
@@ -161,9 +159,9 @@ impl Files {
         digest(user_files.filter(|(entry, (_, mode))| is_guarded(&entry.name(), *mode)))
     }
 
-    /// Finds the unused files among the tracked files and these additional `paths`, which need not exist.
-    pub(super) fn find_unused(&self, tree: &Tree, mut paths: BTreeSet<String>) -> BTreeSet<String> {
-        paths.extend(self.versions().map(|(entry, _)| entry.name().into_owned()));
+    /// Finds the unused files among the tracked files.
+    fn find_unused(&self, tree: &Tree) -> BTreeSet<String> {
+        let paths = self.versions().map(|(entry, _)| entry.name().into_owned()).collect_set();
         unused::find(&paths, &BTreeSet::new(), &self.uses, |path| tree.read_text(path.as_bytes()).ok())
     }
 

@@ -88,11 +88,7 @@ impl LocalModules {
 
     /// Like [`Self::digest`], but also returns the hashes of the package's code.
     pub fn digests(&self, path: &str) -> Option<PackageDigests> {
-        self.files(path).map(|files| PackageDigests {
-            all_files: files.digest(),
-            code: files.code_digest(),
-            legacy_code: files.legacy_code_digest(),
-        })
+        self.files(path).map(|files| PackageDigests { all_files: files.digest(), code: files.code_digest() })
     }
 
     /// Whether the directory matches this package, even if an earlier release computed the package hash.
@@ -110,12 +106,6 @@ impl LocalModules {
     /// Lists a package's files, or returns `None` if they cannot be read.
     pub fn list(&self, path: &str) -> Option<FileHashes> {
         Some(self.read(path).ok()?.1.listing())
-    }
-
-    /// The documents, backups and dotfiles that a package does not use, including those in `removed_paths`.
-    pub fn unused_files(&self, path: &str, removed_paths: BTreeSet<String>) -> BTreeSet<String> {
-        let Ok((tree, files)) = self.read(path) else { return BTreeSet::new() };
-        if removed_paths.is_empty() { files.unused } else { files.find_unused(&tree, removed_paths) }
     }
 
     /// Returns the time since a tracked file in the package was written, or an entry was added to or removed from its

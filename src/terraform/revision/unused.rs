@@ -186,7 +186,7 @@ mod tests {
         let (before, sent_before) = read();
         write(file, "# new");
         let (after, sent) = read();
-        assert!(before.legacy_code != after.legacy_code && sent_before.code_digest != sent.code_digest, "as in 0.4");
+        assert!(sent_before.code_digest != sent.code_digest, "as in 0.4");
         assert_eq!(have_same_code(&sent_before.archive, &sent.archive).unwrap(), before.code == after.code, "{file}");
         before.code != after.code
     }

@@ -81,11 +81,11 @@ fn only_tasks_from_the_same_directory_and_remote_are_listed_as_missing() {
 }
 
 #[test]
-fn the_listed_commands_work_before_and_after_a_rename_is_deployed() {
+fn a_rename_is_refused_until_the_listed_commands_have_moved_its_state() {
     let checkout = Checkout::found("");
     let rename = |name: &str| checkout.write("tasks/it.hcl", &format!(r#"task {{ name = "{name}" module = "./m" }}"#));
-    let follow = |command: &str, choice: &str| {
-        let report = checkout.json(0, &format!("{command} -json"));
+    let follow = |code, command: &str, choice: &str| {
+        let report = checkout.json(code, &format!("{command} -json"));
         for advice in report["missing_tasks"][0][choice].as_array().unwrap() {
             checkout.shell(0, &format!("echo yes | {}", advice.as_str().unwrap()));
         }
@@ -94,14 +94,17 @@ fn the_listed_commands_work_before_and_after_a_rename_is_deployed() {
     rename("a");
     assert_eq!(deploy(&checkout, 0), "a=applied");
     rename("b");
-    follow(PLAN, "move");
+    follow(0, PLAN, "move");
     assert_eq!((deploy(&checkout, 0).as_str(), checkout.lines("device").len()), ("b=applied", 1));
     rename("c");
-    follow(MERGE, "move");
-    checkout.shell(0, "quorate task run -wait c; rm tasks/it.hcl");
-    assert_eq!(checkout.lines("device").len(), 2, "only the deployment created a duplicate");
     checkout.write_command("d", "true", "");
-    follow(PLAN, "destroy");
+    checkout.write_command("e", "true", r#"after = ["c"]"#);
+    assert_eq!(deploy(&checkout, 11), "c=refused d=applied e=skipped");
+    follow(11, MERGE, "move");
+    checkout.shell(0, "rm tasks/e.hcl");
+    assert_eq!((deploy(&checkout, 0).as_str(), checkout.lines("device").len()), ("d=unchanged c=applied", 1));
+    checkout.shell(0, "rm tasks/it.hcl");
+    follow(0, PLAN, "destroy");
     assert_eq!(checkout.json(0, &format!("{PLAN} -json"))["missing_tasks"], json!([]));
     checkout.site.end();
 }
@@ -123,5 +126,77 @@ fn the_listed_commands_move_a_state_in_another_backend() {
     }
     checkout.shell(0, "quorate task run -wait b");
     assert_eq!(checkout.lines("device").len(), 1);
+    checkout.site.end();
+}
+
+#[test]
+fn another_edit_of_a_rolled_back_task_is_refused_and_stops_only_its_dependents() {
+    let checkout = Checkout::found("");
+    let merge = |script: &str, more: &str, code| {
+        checkout.write_command("a", script, more);
+        checkout.write_command("b", "true", &format!("{more}\n after = [\"a\"]"));
+        checkout.write_command("c", "true", more);
+        deploy(&checkout, code)
+    };
+    merge("echo 80", "", 0);
+    merge("echo 443", "", 0);
+    checkout.shell(0, ROLLBACK);
+    let edit = r#"description = "edited""#;
+    assert_eq!(merge("echo 443", edit, 11), "a=refused c=applied b=skipped");
+    assert_eq!(checkout.lines("device").last().unwrap(), "80");
+    checkout.shell(0, "quorate task deploy -auto-approve -task-file tasks/a.hcl");
+    assert_eq!(deploy(&checkout, 0), "a=unchanged c=unchanged b=applied");
+    checkout.site.end();
+}
+
+#[test]
+fn an_older_commit_changes_nothing_unless_it_is_allowed() {
+    let checkout = Checkout::found("");
+    checkout.shell(0, "git init -q");
+    let commit = |job: &str, port: u16| {
+        checkout.write_command("a", &format!("echo {port}"), "");
+        let git = "GIT_COMMITTER_DATE='@1700000000 +0000' git -c user.name=t -c user.email=t@example.test";
+        checkout.shell(0, &format!("git add tasks; {git} commit -q --allow-empty -m {job}"));
+        checkout.shell(0, &format!("git clone -q --depth 1 file://$PWD ../{job}"));
+    };
+    let job = |job: &str, code, command: &str| checkout.shell(code, &format!("cd ../{job}; {command}")).err;
+    let commits = || checkout.site[0].get("/v1/cluster/tasks").unwrap().json::<Value>()["commits"].take();
+    commit("first", 80);
+    commit("second", 443);
+    commit("empty", 443);
+    job("second", 0, MERGE);
+    assert!(job("first", 11, MERGE).contains("-allow-older") && job("first", 0, PLAN).contains("is older"));
+    job("empty", 0, PLAN);
+    job("second", 0, MERGE);
+    job("empty", 0, MERGE);
+    job("second", 11, MERGE);
+    assert_eq!(checkout.lines("device"), ["443"]);
+
+    let directory = commits()[0]["directory"].take();
+    let body = json!({
+        "task": {"name": "a", "command": ["true"], "condition": {}},
+        "batch": {"directory": directory, "recorded_commit": "0f"},
+    });
+    let overtaken = checkout.site[0].send("POST", "/v1/tasks/a/deploy", Some(&body)).unwrap();
+    assert!(overtaken.status == 409 && overtaken.body.contains("another job"), "{}", overtaken.body);
+
+    job("first", 0, &format!("{MERGE} -allow-older"));
+    job("first", 0, MERGE);
+    assert_eq!(checkout.lines("device"), ["443", "80"]);
+    checkout.shell(0, "quorate task delete -auto-approve a");
+    assert_eq!(commits(), json!([]));
+    checkout.site.end();
+}
+
+#[test]
+fn independent_tasks_are_deployed_side_by_side_after_the_first_success() {
+    let checkout = Checkout::found("");
+    checkout.write_command("a", "echo a", "");
+    for (name, other) in [("b", "c"), ("c", "b")] {
+        let script = format!("touch DIR/{name}; until test -e DIR/{other}; do sleep 0.1; done; echo both");
+        checkout.write_command(name, &script, r#"timeout = "30s""#);
+    }
+    assert_eq!(deploy(&checkout, 0), "a=applied b=applied c=applied");
+    assert_eq!(checkout.lines("device"), ["a", "both", "both"]);
     checkout.site.end();
 }

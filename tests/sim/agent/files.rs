@@ -40,7 +40,6 @@ pub(super) fn pack(task: &str, path: Option<String>, module: u64) -> PackedModul
         },
         file_hashes: [("main.tf".to_owned(), digest)].into(),
         module_hash: Some((digest, digest)),
-        ..PackedModule::default()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use quorate_core::coordinator::{DeployOptions, Request};
 use quorate_core::hold::HoldChange;
-use quorate_core::registry::Source;
+use quorate_core::registry::{HeldBack, Source};
 use quorate_core::rules::{Rule, Rules};
 
 use super::host::Host;
@@ -63,6 +63,9 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let restart =
         |agents: &[usize], files| agents.iter().flat_map(|it| [Stops(*it), Gets(*it, files)]).collect::<Vec<_>>();
     let roll = |files| restart(&order, files);
+    let load = |files| order.map(|it| Gets(it, files)).to_vec();
+    let replace =
+        |agents: &[usize], files| agents.iter().flat_map(|it| [IsRemoved(*it), Gets(*it, files)]).collect::<Vec<_>>();
     let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
     let unreported =
@@ -76,10 +79,30 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("rolling restart", roll(2), 2),
         ("back", [roll(2), roll(1)].concat(), 1),
         ("back and forth", [roll(2), roll(1), roll(2)].concat(), 2),
-        ("the leader alone restarts", restart(&[1], 2), 2),
+        ("the leader alone restarts", restart(&[1], 2), 1),
         ("the leader reloads and dies", vec![Gets(1, 2), Dies(1)], 2),
         ("followers first, then the leader dies", vec![Gets(2, 2), Gets(3, 2), Dies(1)], 1),
-        ("newer files after that", vec![Gets(1, 2), Dies(1), Gets(2, 3), Gets(3, 3)], 3),
+        ("newer files after that", vec![Gets(1, 2), Dies(1), Gets(2, 3), Gets(3, 3)], 2),
+        ("the same, once it is removed", vec![Gets(1, 2), IsRemoved(1), Gets(2, 3), Gets(3, 3)], 3),
+        ("reloads", load(2), 2),
+        ("reverted by reloads", [load(2), load(1)].concat(), 1),
+        ("a rolling image", replace(&order, 2), 2),
+        ("back to the previous image", [replace(&order, 2), replace(&order, 1)].concat(), 1),
+        ("one other image", replace(&order[..1], 4), 1),
+        ("another image while a voter is down", [replace(&order[..1], 4), vec![Dies(order[1])]].concat(), 1),
+        ("two other images, then the third dies", [replace(&order[..2], 4), vec![Dies(order[2])]].concat(), 1),
+        ("a voter returns, and fails again", vec![Dies(1), Gets(3, 2), Gets(1, 1), Gets(2, 2), Dies(1)], 1),
+        ("a slow rollout behind the leader", vec![Gets(1, 2), Gets(1, 3), Gets(2, 2), Gets(3, 2), IsRemoved(1)], 3),
+        ("the leader's edit is reverted by a restart", [vec![Gets(1, 2)], restart(&[1], 1)].concat(), 2),
+        (
+            "the same while a voter is down",
+            vec![Gets(3, 4), Dies(3), Gets(1, 2), Gets(2, 2), Gets(2, 1), Gets(3, 1), IsRemoved(1)],
+            2,
+        ),
+        ("a rollback, then an unrelated edit", [load(2), vec![RollsBack], load(3)].concat(), 1),
+        ("a rollback, a revert, an edit", [load(2), vec![RollsBack], load(1), load(3)].concat(), 3),
+        ("the same by restarts", [vec![Gets(1, 2), RollsBack], roll(1), roll(3)].concat(), 3),
+        ("a revert on the leader is overwritten", [load(2), vec![RollsBack, Gets(1, 1), Gets(1, 2)]].concat(), 1),
         ("one agent is down", [vec![Dies(order[0])], restart(&order[1..], 2)].concat(), 2),
         ("a deployment, then restarts", [vec![Deploys], roll(1)].concat(), SENT),
         ("a roll-back during a roll-out", [vec![Gets(1, 2), Gets(1, 3), RollsBack], roll(3)].concat(), 2),
@@ -90,7 +113,7 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("old machines first", each(|it| vec![IsRemoved(it), Gets(it + 3, 2)]), 2),
         ("a long dead agent returns", [vec![Dies(1)], long_dead, vec![Dies(2), Dies(3)], returns].concat(), 4),
         ("an edit that an unreported leader lacks", unreported.clone(), 0),
-        ("the same, then a reload", [unreported, vec![Gets(1, 1)]].concat(), 1),
+        ("the same, then a reload", [unreported, vec![Gets(1, 1)]].concat(), 0),
         ("the leader removes the task and dies", vec![Gets(1, 0), Dies(1)], 0),
         ("files that are newer than the snapshot", newer.clone(), 2),
         ("the files after a restore", [newer.clone(), vec![Gets(1, 2), TakesFiles, TakesSnapshot]].concat(), 2),
@@ -98,7 +121,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("a deployment in the snapshot", [vec![Deploys, Saves, RollsBack], restore].concat(), SENT),
         ("an edit before a deployment", vec![Edits(1, 11), Deploys, Runs], SENT),
         ("an edit before a roll-back", vec![Gets(1, 2), Edits(1, 11), RollsBack, Runs], 1),
-        ("new files after that", vec![Edits(1, 11), Deploys, Gets(1, 2)], 2),
+        ("new files after that", vec![Edits(1, 11), Deploys, Gets(1, 2)], SENT),
+        ("an operator selects them", vec![Deploys, Gets(1, 2), TakesFiles, Gets(1, 3)], 3),
         ("a commit that nobody loads", [commit.clone(), vec![Runs, TakesFiles, Dies(1), Runs]].concat(), 1),
         ("a commit, then restarts", [commit.clone(), roll(2)].concat(), 2),
         ("a commit that a new leader loads", [commit, vec![Dies(1), Gets(2, 2)]].concat(), 2),
@@ -154,16 +178,15 @@ fn the_unedited_files_of_a_removed_leader_have_no_effect_when_it_returns() {
             expect_applied(apply_steps(world, &steps)?, files)
         };
         assert_eq!(play(Rules::default()), Ok(()));
-        assert_eq!(play(Rules::without(Rule::LostVoteEndsReports)).map_err(|it| it.invariant), Err("story"));
+        assert!(play(Rules::without(Rule::AdoptOnlyChangedFiles)).is_err());
     }
 }
 
 #[test]
-fn a_pending_removal_of_an_uploaded_task_suggests_no_deployment() -> Result<(), Violation> {
-    let world = world_after(&[Deletes, Deploys, Gets(2, 0), Dies(1)], Rules::default(), 1, false)?;
-    let obstacles = world.leader_snapshot().tasks.get(SITE).unwrap().obstacles.clone();
-    let pending_change = obstacles.iter().find(|it| it.text.starts_with("n2 has a pending change"));
-    assert!(pending_change.is_some_and(|it| it.command().is_none()), "{obstacles:?}");
+fn the_differing_files_of_a_new_leader_are_a_warning_and_no_obstacle() -> Result<(), Violation> {
+    let snapshot = world_after(&[Gets(2, 2), Dies(1)], Rules::default(), 1, false)?.leader_snapshot();
+    assert_eq!(snapshot.held_back_files.get(SITE), Some(&HeldBack::Waits(vec!["n1".to_owned(), "n3".to_owned()])));
+    assert_eq!(snapshot.tasks.get(SITE).unwrap().obstacles, []);
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::health::{CheckedTarget, Dependency, DependencyChecks, TaskScope};
-use quorate_core::registry::TaskRegistry;
+use quorate_core::registry::{RetiredAddress, TaskRegistry};
 use quorate_core::rollout::RolloutBlocks;
 use quorate_core::task::TaskName;
 use quorate_run::runner::Runner;
@@ -143,7 +143,11 @@ impl RequirementsTracker {
             has_labels: self.executor.as_ref().is_some_and(|it| !it.labels.is_empty()) && tasks.iter().any(has_run_on),
             missing_blocks: tasks
                 .iter()
-                .map(|task| (task.name.clone(), self.blocks.undefined_blocks(&task.run.rollout)))
+                .map(|task| {
+                    let mut blocks = self.blocks.undefined_blocks(&task.run.rollout);
+                    blocks.extend(registry.retired_address(&task.name).map(RetiredAddress::label));
+                    (task.name.clone(), blocks)
+                })
                 .filter(|(_, blocks)| !blocks.is_empty())
                 .collect_map(),
         }

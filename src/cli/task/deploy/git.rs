@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use quorate_api::bodies::TaskDirectoryBody;
+use quorate_api::bodies::{CommitBody, TaskDirectoryBody};
 use quorate_core::definition::address::AddressParts;
 
 use crate::cli::output::print_stderr;
@@ -45,6 +45,21 @@ impl Checkout {
         }
         Some(Self { commit: commit.to_owned(), dirty_paths })
     }
+}
+
+/// Returns the commit checked out at `dir`. Unlike `git log`, the commit object has its parents in a shallow clone too.
+pub(super) fn head(dir: &Path) -> Option<CommitBody> {
+    let id = git(dir, &["rev-parse", "--verify", "--quiet", "HEAD"], "")?.trim_end().to_owned();
+    let object = git(dir, &["cat-file", "commit", &id], "")?;
+    let headers = |name| object.lines().take_while(|line| !line.is_empty()).filter_map(move |it| it.strip_prefix(name));
+    // The line ends with the time and its UTC offset.
+    let time = headers("committer ").next()?.rsplit(' ').nth(1)?.parse().ok()?;
+    Some(CommitBody { id, parents: headers("parent ").map(str::to_owned).collect(), time })
+}
+
+/// Whether the clone at `dir` shows that `commit` descends from `ancestor`.
+pub(super) fn descends_from(dir: &Path, commit: &str, ancestor: &str) -> bool {
+    git(dir, &["merge-base", "--is-ancestor", "--end-of-options", ancestor, commit], "").is_some()
 }
 
 /// Returns the `files` under `dir` that Git ignores.

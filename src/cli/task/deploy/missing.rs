@@ -20,24 +20,14 @@ pub(super) struct MissingTask {
     delete: Vec<String>,
 }
 
-/// The task that may be a missing task under a new name.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Successor<'a> {
-    /// The deployment adds no module task, or several.
-    Unknown,
-    /// The only new module task, before it has created resources.
-    Planned(&'a str),
-    /// The only new module task, after it has created resources.
-    Applied(&'a str),
-}
-
 /// Finds the cluster's tasks that came from `directory` and are no longer defined there.
+/// `successor` is the only new module task, if there is exactly one.
 /// `stores_state` tells whether a task's state is in the cluster, and not in another backend.
 pub(super) fn find(
     cluster_tasks: &[ClusterTaskBody],
     directory: &TaskDirectoryBody,
     defined_names: &[&str],
-    successor: Successor<'_>,
+    successor: Option<&str>,
     stores_state: impl Fn(&str) -> bool,
 ) -> Vec<MissingTask> {
     let from_directory = cluster_tasks.iter().filter(|task| task.directory.as_ref() == Some(directory));
@@ -46,7 +36,7 @@ pub(super) fn find(
 }
 
 impl MissingTask {
-    fn new(task: &ClusterTaskBody, successor: Successor<'_>, is_state_stored: bool) -> Self {
+    fn new(task: &ClusterTaskBody, successor: Option<&str>, is_state_stored: bool) -> Self {
         let name = clean(&task.name);
         let ((move_note, move_state), destroy) = match task.revision {
             Some(_) => {
@@ -58,42 +48,29 @@ impl MissingTask {
     }
 }
 
+/// Returns the names of the missing tasks that may have resources.
+pub(super) fn modules(missing: &[MissingTask]) -> Vec<&str> {
+    missing.iter().filter(|it| !it.destroy.is_empty()).map(|it| it.task.as_str()).collect()
+}
+
 /// The note and the commands for moving a state to the renamed task.
-fn move_advice(old: &str, successor: Successor<'_>, is_state_stored: bool) -> (String, Vec<String>) {
-    let new = match successor {
-        Successor::Unknown => "NEW",
-        Successor::Planned(name) | Successor::Applied(name) => name,
-    };
-    let (note, preparation) = match successor {
-        // `state move` never overwrites a state that has resources.
-        Successor::Applied(_) => (
-            format!(
-                "If it was renamed to '{new}', check the device. If both tasks manage the same objects, destroying either\n\
-                 removes them, so only delete '{old}'. If there are duplicates, destroy them and move its state"
-            ),
-            Some("destroy"),
-        ),
-        _ if is_state_stored => (format!("If it was renamed to '{new}', move its state before you deploy"), None),
-        // Only a run of the new task can reach another backend. `disable` fails first if that task does not exist.
-        _ => (
-            format!("If it was renamed to '{new}', first deploy '{new}' with `enabled = false`, then move its state"),
-            Some("disable"),
-        ),
-    };
-    let mut commands = Vec::from_iter(preparation.map(|verb| format!("quorate task {verb} {new}")));
-    commands.extend([
+fn move_advice(old: &str, successor: Option<&str>, is_state_stored: bool) -> (String, Vec<String>) {
+    let new = successor.unwrap_or("NEW");
+    let mut commands = vec![
         format!("quorate task disable {old}"),
         format!("quorate state move {old} {new}"),
         format!("quorate task delete {old}"),
-    ]);
-    commands.extend(preparation.map(|_| format!("quorate task enable {new}")));
-    match successor {
-        Successor::Unknown => (
-            format!("{note}\n(replace NEW with the name; if that task has created duplicates, destroy them first)"),
-            commands,
-        ),
-        _ => (note, commands),
-    }
+    ];
+    let note = if is_state_stored {
+        format!("If it was renamed to '{new}', move its state before you deploy")
+    } else {
+        // Only a run of the new task can reach another backend. `disable` fails first if that task does not exist.
+        commands.insert(0, format!("quorate task disable {new}"));
+        commands.push(format!("quorate task enable {new}"));
+        format!("If it was renamed to '{new}', first deploy '{new}' with `enabled = false`, then move its state")
+    };
+    let hint = "\n(replace NEW with the name; if that task has created duplicates, destroy them first)";
+    (if successor.is_some() { note } else { note + hint }, commands)
 }
 
 /// Formats one warning for each missing task.

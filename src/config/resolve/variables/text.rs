@@ -1,6 +1,5 @@
 //! Decides whether a string in the `variables` of a file is meant as a string or as a Terraform expression.
 
-use quorate_core::definition::spec::is_arithmetic;
 use quorate_terraform::literal;
 
 const KEYWORDS: [&str; 3] = ["true", "false", "null"];
@@ -52,7 +51,8 @@ fn is_dotted_name(text: &str) -> bool {
     };
     let head = &text[..dot];
     let is_in_comment = head.contains("//") || head.contains("/*");
-    KEYWORDS.contains(&head) || is_arithmetic(head) && !is_in_comment
+    let is_arithmetic = head.chars().all(|c| c.is_ascii_digit() || ".eE+-*/%() ".contains(c));
+    KEYWORDS.contains(&head) || is_arithmetic && !is_in_comment
 }
 
 /// Whether the text after a dot is a name, and not a fraction or an exponent as in `1.e3`.

@@ -173,6 +173,7 @@ fn build_submission(
     }
     let mut submission = state.registry.plan(task, source, caller.to_stored(), &definitions::leader_info(state))?;
     submission.directory.clone_from(&options.directory);
+    submission.recorded_commit.clone_from(&options.recorded_commit);
     let revision = Arc::make_mut(&mut submission.revision);
     revision.message.clone_from(&options.message);
     revision.change_id.clone_from(&options.change_id);
@@ -236,6 +237,7 @@ fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError
 fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), ChangeError> {
     let spec = &submission.spec;
     check_definition(spec, cx)?;
+    super::commits::check_latest(submission, cx.state)?;
     if submission.revision.cause == RevisionCause::Rollback && !cx.force {
         check_keeps_window(spec, cx.state)?;
     }

@@ -2,7 +2,7 @@
 //!
 //! | case | what the leader knows | effect of its files |
 //! |---|---|---|
-//! | normal | the revision, and the files that each agent had | they take effect if they changed |
+//! | normal | the revision, and the files in effect | they take effect once every voter has them |
 //! | restore | the revision, but not whether the files are newer | if they differ, an operator decides |
 //! | migration | only a hash of the definition | they supply the definition; if they differ, an operator decides |
 
@@ -10,8 +10,7 @@ use tracing::{error, warn};
 
 use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
-    adopt_shared_overrides, agents, apply_registry_changes, leader_info, local_process, revisions, store_reporters,
-    uses_local_config,
+    agents, apply_registry_changes, compare_addresses, leader_info, revisions, store_reporters, uses_local_config,
 };
 use crate::coordinator::leadership_term::recovery::Recovery;
 use crate::coordinator::runs::Runs;
@@ -19,7 +18,7 @@ use crate::coordinator::state::State;
 use crate::coordinator::state::leader_state::Definitions;
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::StoredTasks;
-use crate::registry::{Adoption, LeaderInfo, ModuleScans, ReporterRole, Reporters, TaskRegistry};
+use crate::registry::{Adoption, LeaderInfo, ModuleScans, TaskRegistry};
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -48,32 +47,31 @@ pub(in crate::coordinator) fn fail_over(mut stored: StoredTasks, module_scans: M
     // Earlier releases did not record restores, but every restore pauses the cluster.
     let is_restored = stored.reporters.restore_epoch != state.view.restore_epoch.0
         && (!is_first_reconcile || state.term.pause.current().is_some());
-    let mut reporters = if is_restored { Reporters::default() } else { stored.reporters };
+    let mut reporters = stored.reporters;
+    let follows_0_9 = reporters.take_over();
     reporters.restore_epoch = state.view.restore_epoch.0;
-    let agents = agents(&state.view);
-    let (instance, generation) = local_process(&state.view);
-    let role = reporters.record(&agents.leader, &instance, generation, &agents);
     state.term.definitions = Definitions {
-        agents,
+        agents: agents(&state.view),
         reporters,
         cluster_version: state.view.version.number,
         local_tasks: stored.local_tasks,
-        ..Definitions::default()
     };
     mark_missing_variables(state);
 
     let failover =
         FailoverContext { leader: leader_info(state), stored_registry: state.registry.clone(), is_first_reconcile };
     for name in failover.stored_registry.names() {
+        if follows_0_9 && !state.term.is_undecodable(&name) {
+            state.reconciler(&failover.leader).take_over_from_0_9(&name);
+        }
         if is_restored {
             failover.recover_restored_task(&name, state);
         } else if state.term.definitions.local_tasks.contains_key(&name) {
             failover.recover_local_task(&name, state);
         } else {
-            failover.recover_stored_task(&name, role, state);
+            failover.recover_stored_task(&name, state);
         }
     }
-    adopt_shared_overrides(state);
     for (_, key) in state.term.undecodable() {
         warn!(key, "failed to decode a task record; a newer version may have written it");
     }
@@ -86,6 +84,7 @@ pub(in crate::coordinator) fn finish_failover(runs: &mut Runs, recovery: &Recove
     for name in state.registry.names() {
         revisions::record_outcomes_in_history(&name, state);
     }
+    compare_addresses(state);
     apply_registry_changes(None, runs, recovery, state);
     store_reporters(state);
     for name in state.registry.names() {
@@ -104,26 +103,25 @@ fn mark_missing_variables(state: &mut State) {
 }
 
 impl FailoverContext {
-    /// Recovers a task whose entire definition is stored. The role is the one that this agent had when it loaded its
-    /// configuration files.
-    fn recover_stored_task(&self, name: &TaskName, role: ReporterRole, state: &mut State) {
-        self.create_if_unknown(name, state);
-        self.report_local_config(name, role, state);
+    /// Recovers a task whose entire definition is stored.
+    fn recover_stored_task(&self, name: &TaskName, state: &mut State) {
+        let is_due = self.create_if_unknown(name, state);
+        self.report_local_config(name, is_due, state);
     }
 
     /// Recovers a task after a restore. Places a hold if the leader's configuration and the snapshot disagree.
     fn recover_restored_task(&self, name: &TaskName, state: &mut State) {
         let is_in_snapshot = !self.stored_registry.entry(name).is_empty();
-        if is_in_snapshot {
-            self.create_if_unknown(name, state);
+        let is_due = if is_in_snapshot {
+            self.create_if_unknown(name, state)
         } else {
-            state.reconciler(&self.leader).create_from_first_files(name);
-        }
+            state.reconciler(&self.leader).create_from_first_files(name)
+        };
         let files_differ = state.registry.has(name) && !Adoption::has_current_files(&state.registry, name);
         if is_in_snapshot {
-            state.reconciler(&self.leader).assume_all_have_local_config(name);
+            state.reconciler(&self.leader).mark_local_files_outdated(name);
         }
-        self.report_local_config(name, ReporterRole::NewMachine, state);
+        self.report_local_config(name, is_due, state);
 
         let has_module = self.stored_registry.local_config().spec(name).is_some_and(|spec| spec.module().is_some());
         if files_differ && state.settings.rules.is_enabled(Rule::RestoreComparesFiles) {
@@ -144,7 +142,7 @@ impl FailoverContext {
     /// Recovers a task that is stored without its definition. Places a hold if it last ran with other files than the
     /// leader's.
     fn recover_local_task(&self, name: &TaskName, state: &mut State) {
-        self.create_if_unknown(name, state);
+        let is_due = self.create_if_unknown(name, state);
         // With a single agent, the files can only differ because an operator changed them.
         let may_be_outdated =
             self.leader.stores_modules && self.leader.agents.all.len() > 1 && state.registry.has(name);
@@ -152,9 +150,9 @@ impl FailoverContext {
             && (state.term.definitions.local_tasks[name].had_other_definition(name, state.registry.local_config())
                 || !Adoption::has_current_files(&state.registry, name));
         if files_differ {
-            state.reconciler(&self.leader).assume_all_have_local_config(name);
+            state.reconciler(&self.leader).mark_local_files_outdated(name);
         }
-        self.report_local_config(name, ReporterRole::NewMachine, state);
+        self.report_local_config(name, is_due, state);
         if files_differ {
             let reason = "differ from those that the task last ran with, and it is unknown which are newer";
             hold_for_config_conflict(name, reason, state);
@@ -163,17 +161,17 @@ impl FailoverContext {
     }
 
     /// Creates a task from the leader's configuration if no agent has reported its files yet, or if the task record is
-    /// undecodable.
-    fn create_if_unknown(&self, name: &TaskName, state: &mut State) {
-        if self.is_first_reconcile || state.term.is_undecodable(name) {
-            state.reconciler(&self.leader).create_from_first_files(name);
-        }
+    /// undecodable. Returns whether that creation still waits, such as for a reload.
+    fn create_if_unknown(&self, name: &TaskName, state: &mut State) -> bool {
+        (self.is_first_reconcile || state.term.is_undecodable(name))
+            && state.reconciler(&self.leader).create_from_first_files(name)
     }
 
-    /// Compares the leader's local files with a stored task, unless the task record is undecodable.
-    fn report_local_config(&self, name: &TaskName, role: ReporterRole, state: &mut State) {
-        if !state.term.is_undecodable(name) {
-            state.reconciler(&self.leader).record_local_config(name, role);
+    /// Compares the leader's local files with a stored task, unless the task record is undecodable or the files are due
+    /// to create the task.
+    fn report_local_config(&self, name: &TaskName, is_due: bool, state: &mut State) {
+        if !is_due && !state.term.is_undecodable(name) {
+            state.reconciler(&self.leader).take_over(name);
         }
     }
 

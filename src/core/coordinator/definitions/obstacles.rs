@@ -1,12 +1,14 @@
 //! Obstacles and holds caused by a task's revisions or by the agents' configuration files.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 
-use super::desired;
+use super::{desired, leader_info};
 use crate::coordinator::state::State;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
-use crate::registry::{Adoption, MISSING_BLOCK_ADVICE, PendingReloadBehavior, Task};
+use crate::registry::{MISSING_BLOCK_ADVICE, PendingReloadBehavior, Task};
 use crate::task::{Obstacle, ObstacleKind, RELOAD_COMMAND, TaskName};
 
 // What a message adds if its command discards the task's current definition.
@@ -14,6 +16,7 @@ const DEPLOY_EFFECT: &str = ". Deploying the leader's files replaces the current
 const DELETE_EFFECT: &str = ". Deleting the task stops its runs and leaves its resources unmanaged";
 
 /// Updates the scheduler with a task's revision, its revision-related obstacles, and whether a rollback could help.
+/// Also updates the warning about the leader's files.
 pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
     desired::update(name, state);
     let task = state.registry.entry(name);
@@ -24,14 +27,27 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .tasks
         .definitions()
         .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
-    let mut unsupported = unsupported_change(name, &task, state);
+    let leader = leader_info(state);
+    let held_back = state.adoption.held_back(name, &state.registry, &leader);
+    let has_edit = held_back.is_none() && state.registry.has_unread_edit(name);
+    state.tasks.definitions().set_has_module_edit(name, has_edit);
+    if state.term.held_back_files.get(name) != held_back.as_ref() {
+        let published = Arc::make_mut(&mut state.term.held_back_files);
+        match held_back {
+            Some(reason) => published.insert(name.clone(), reason),
+            None => published.remove(name),
+        };
+        state.is_snapshot_stale = true;
+    }
+    let due = state.adoption.due_definition(name, &state.registry, &leader);
+    let mut unsupported = due.and_then(|spec| unsupported_change(spec, &task, state));
     let waits_for_version = unsupported.take_if(|it| it.kind == ObstacleKind::FilesWait);
     // Files that have lost a block must not be copied or deployed.
     let has_blocks = task.desired().is_none_or(|desired| state.registry.check_blocks(&desired.spec).is_ok());
-    let pending_change = pending_change_obstacle(name, &task, state)
+    let pending_change = unloaded_change(name, &task, state)
         .filter(|_| has_blocks)
         .or(waits_for_version)
-        .or_else(|| change_without_block(name, &task, state));
+        .or_else(|| change_without_block(due?, &task, state));
     for (kind, obstacle) in [
         (ObstacleKind::ClusterVersion, unsupported),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
@@ -69,6 +85,10 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
             "the task's revision needs {missing}, which is missing from the configuration of the leader, {leader}. Add it, \
              and reload that agent"
         )
+    } else if let Some(address) = state.registry.retired_address(name) {
+        let message =
+            format!("the leader, {}, does not run the task, because {}", state.settings.local_id, address.reason());
+        return Some(ObstacleKind::RevisionUnusable.self_clearing(message));
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {
@@ -79,14 +99,13 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
 
 /// Returns the obstacle for a pending change that needs a higher cluster version, unless the revision already has it.
 /// The current revision keeps running, unless the change also restricts its runs or replaces a module that it needs.
-fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
-    let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
+fn unsupported_change(spec: &TaskSpec, task: &Task, state: &State) -> Option<Obstacle> {
     let current = task.desired()?;
     state.tasks.view().check_version(&current.spec).ok()?;
     let reason = state.tasks.view().check_version(spec).err()?;
     let restriction = changed_restriction(spec, &current.spec)
         .or(task.record.changes_enabled(spec).then_some("`enabled`"))
-        .or((!state.registry.can_run_revision(name)).then_some("a module that cannot run from its stored copy"));
+        .or((!state.registry.can_run_revision(&spec.name)).then_some("a module that cannot run from its stored copy"));
     Some(match restriction {
         Some(what) => ObstacleKind::ClusterVersion
             .self_clearing(format!("the task is stopped, because an edit that also changes {what} waits: {reason}")),
@@ -98,8 +117,7 @@ fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obs
 }
 
 /// Returns the obstacle for a pending change that needs a missing provider block, unless the revision cannot run either.
-fn change_without_block(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
-    let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
+fn change_without_block(spec: &TaskSpec, task: &Task, state: &State) -> Option<Obstacle> {
     let reason = missing_block_message(spec, state)?;
     let desired = task.desired()?;
     state.registry.check_blocks(&desired.spec).ok()?;
@@ -150,39 +168,13 @@ fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
     Some(Obstacle { suggests_rollback: true, ..obstacle })
 }
 
-/// Returns the obstacle for a task whose pending change is waiting for a leader reload or for other agents.
-fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
-    let kind = ObstacleKind::FilesWait;
+/// Returns the obstacle for a task whose files on the leader's disk wait for a reload.
+fn unloaded_change(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
     let number = task.desired()?.number;
-    match state.registry.pending_reload_behavior(name) {
-        Some(PendingReloadBehavior::UseStoredRevision) => {
-            return Some(kind.cleared_by(
-                RELOAD_COMMAND,
-                format!("{}. Runs use revision {number} until you reload that agent", unloaded_files_message(state)),
-            ));
-        }
-        Some(PendingReloadBehavior::Wait) => return None,
-        None => {}
-    }
-    let (agent, missing_agents) = Adoption::pending_change(&state.registry, name, &state.term.definitions.agents)?;
-    let message = format!("{agent} has a pending change that is not loaded on {}", missing_agents.join(", "));
-    if state.registry.needs_reload(name) {
-        return Some(kind.cleared_by(RELOAD_COMMAND, format!("{message}; and {}", unloaded_files_message(state))));
-    }
-    // A CLI command can only apply the leader's configuration files.
-    let subcommand = match state.registry.local_config().spec(name) {
-        _ if agent != state.settings.local_id.as_str() => None,
-        None if task.is_file_defined() => Some(("delete", DELETE_EFFECT)),
-        None if task.latest().is_some_and(|latest| latest.has_uploaded_module()) => None,
-        Some(spec) if let Err(reason) = state.tasks.view().check_version(spec) => {
-            return Some(kind.self_clearing(format!("{message}, and that also waits for an upgrade: {reason}")));
-        }
-        _ => Some(("deploy", DEPLOY_EFFECT)),
-    };
-    Some(match subcommand {
-        Some((subcommand, effect)) => kind.cleared_by(format!("quorate task {subcommand} {name}"), message + effect),
-        None => kind
-            .self_clearing(format!("{message}. Copy the files to each of these agents and run `quorate reload` there")),
+    (state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::UseStoredRevision)).then(|| {
+        let message =
+            format!("{}. Runs use revision {number} until you reload that agent", unloaded_files_message(state));
+        ObstacleKind::FilesWait.cleared_by(RELOAD_COMMAND, message)
     })
 }
 

@@ -20,8 +20,8 @@ use crate::definition::spec::Work;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::registry::{
-    Adoption, LeaderInfo, ModuleScan, ModuleScanRequest, PendingReloadBehavior, Reconciler, ReporterRole,
-    RevisionOutcome, Submission, Task, TaskRegistry, TaskRevision,
+    Adoption, HeldBack, LeaderInfo, ModuleScan, ModuleScanRequest, PendingReloadBehavior, Reconciler, RevisionOutcome,
+    Submission, Task, TaskRegistry, TaskRevision,
 };
 use crate::revision::{DeploymentRunKind, ModuleSnapshot, RevisionAssignment, RevisionId};
 use crate::rules::Rule;
@@ -197,8 +197,7 @@ pub(crate) fn handle_module_scan(
         registry.retry(task, &leader);
     }
     let Some(desired) = registry.revision(task) else { return RunRevisionMatch::KeepsOriginal };
-    // The run's inputs belong to one definition. An edit that supersedes a rollback restores the definition from the
-    // configuration files.
+    // The run's inputs belong to one definition. An edit that completes a change of the files can bring another.
     if desired.number != in_use.revision.number && registry.spec_of(desired) != registry.spec_of(&in_use.revision) {
         if !is_edited {
             return RunRevisionMatch::KeepsOriginal;
@@ -239,15 +238,12 @@ fn adopt_module_edit(
         return;
     }
     registry.add_missing_module(task, leader);
-    if is_edited || registry.entry(task).has_unadopted_files() {
-        Reconciler::new(registry, adoption, leader).record_local_config(task, ReporterRole::Leader);
+    Reconciler::new(registry, adoption, leader).reconcile(task);
+    if is_edited && adoption.held_back(task, registry, leader).is_some_and(|it| it != HeldBack::Overridden) {
+        warn!(task = task.as_str(), "the module's edit has no effect: `quorate status` says why");
     }
-    if is_edited && let Some(name) = adoption.first_outdated_item(task) {
-        warn!(
-            task = task.as_str(),
-            "ignoring an edit because this agent's {name:?} is older than the revision: update it, or deploy \
-             the files as they are with `quorate task deploy {task}`"
-        );
+    if is_edited {
+        registry.mark_changed(task);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::definition::TaskSpec;
 use crate::hold::Hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
-use crate::registry::{DefinitionDiff, TasksByName};
+use crate::registry::{DefinitionDiff, DirectoryCommit, HeldBack, TasksByName};
 use crate::task::{ExecutorView, RunId, TaskList, TaskName, TaskReport};
 use crate::workspace::WorkspaceWarnings;
 
@@ -24,6 +24,10 @@ pub struct Snapshot {
     pub deleted: Vec<TaskName>,
     /// How the leader's configuration files differ from those in effect.
     pub config_differences: BTreeMap<TaskName, DefinitionDiff>,
+    /// Why the leader's files have no effect, by task.
+    pub held_back_files: Arc<BTreeMap<TaskName, HeldBack>>,
+    /// The latest commit of each task directory. `None` if the cluster version does not allow them.
+    pub commits: Option<Vec<DirectoryCommit>>,
     /// The current cluster pause, if any.
     pub pause: Option<Arc<Pause>>,
     /// Plans that are awaiting a decision, or are decided but not yet applied, keyed by task.

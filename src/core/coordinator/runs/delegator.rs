@@ -464,7 +464,8 @@ fn executor_options(start: &StartAttempt, state: &State) -> ExecutorOptions {
     }
     let member = start.executor.as_ref().unwrap_or(&state.settings.local_id);
     let may_reject = tasks.has_other_executor(&start.spec, member, state.time.now.mono);
-    ExecutorOptions { may_reject, overrides: state.registry.agent_overrides(&start.task) }
+    let retired_addresses = state.registry.entry(&start.task).record.retired_addresses.clone();
+    ExecutorOptions { may_reject, overrides: state.registry.agent_overrides(&start.task), retired_addresses }
 }
 
 /// Resends the stored cancellation of an inherited run, because the previous leader may not have reached the executor.

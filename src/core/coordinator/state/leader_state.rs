@@ -20,7 +20,7 @@ use crate::records::history::PersistedHistory;
 use crate::records::plans::{self, PlanBasis, PlanView};
 use crate::records::tasks::LocalTask;
 use crate::records::{self, Pause, Rename, TerraformRuns, Undecodable, Values};
-use crate::registry::{Agents, FilesReport, Reporters, Submission, TaskId, TaskRevision};
+use crate::registry::{Agents, DirectoryCommit, HeldBack, Reporters, Submission, TaskId, TaskRevision};
 use crate::revision::{DeploymentRunKind, ReviewedPlan, RevisionId};
 use crate::task::{RunId, RunKind, SavedHistory, TaskName};
 use crate::workspace::{Workspace, WorkspaceWarnings};
@@ -38,6 +38,10 @@ pub(crate) struct LeaderState {
     /// See [`records::DENIED_SEARCH_DISMISSED`].
     pub(crate) is_denied_search_dismissed: bool,
     pub(crate) definitions: Definitions,
+    /// Why the leader's files have no effect, by task.
+    pub(crate) held_back_files: Arc<BTreeMap<TaskName, HeldBack>>,
+    /// See [`records::DIRECTORY_COMMIT`].
+    pub(crate) commits: Arc<BTreeMap<TaskName, DirectoryCommit>>,
     pub(crate) revisions: Revisions,
     pub(crate) callers: Callers,
     /// The revisions awaiting confirmation, oldest first.
@@ -107,8 +111,6 @@ pub(crate) struct EmptyPlan {
 pub(crate) struct Definitions {
     pub(crate) agents: Agents,
     pub(crate) reporters: Reporters,
-    /// The latest report from each follower.
-    pub(crate) reports: BTreeMap<String, FilesReport>,
     /// The stored cluster version at which the pending changes were last evaluated.
     pub(crate) cluster_version: u8,
     /// The tasks that are stored without their definition.
@@ -181,7 +183,11 @@ impl LeaderState {
         mut undecodable: Undecodable,
     ) -> Self {
         let is_denied_search_dismissed = records::DENIED_SEARCH_DISMISSED.get(values, "").is_some();
-        let mut leader_state = Self { is_denied_search_dismissed, ..Self::default() };
+        let mut leader_state = Self {
+            is_denied_search_dismissed,
+            commits: records::DIRECTORY_COMMIT.all(values).into(),
+            ..Self::default()
+        };
         records::APPROVAL.decode_all(values, &mut undecodable);
         leader_state.plans.extend(plans::all(values).into_iter().map(|(task, plan)| (task, plan.into())));
         leader_state

@@ -1,7 +1,7 @@
 //! Holds a renamed task for an operator, because it would otherwise recreate all its resources
 //! (docs/internals/protocol.md, W5).
 //!
-//! A new task is a suspected rename if it would do the same work as a removed task. The suspicion is stored before the
+//! A new task is a suspected rename if it has the module and variables of a removed task, and shares a query with it. The suspicion is stored before the
 //! new task is, and the task cannot run until the driver has read the Terraform states. If the removed task has
 //! resources and the new one has none, the new task is held until that state is moved or deleted. Tasks created through
 //! the CTS-compatible API are never suspected.
@@ -9,14 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_cluster::collections::Collect as _;
 
 use crate::coordinator::requests::context::{Context, delete_task_records};
 use crate::coordinator::runs::applied;
 use crate::coordinator::state::State;
 use crate::coordinator::{Mode, Output, definitions, workspaces};
 use crate::definition::TaskSpec;
-use crate::definition::spec::{Condition, Services};
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::records::{RENAME, RemovedTask, Rename};
 use crate::registry::{Task, TaskRevision, plain_variables};
@@ -86,28 +85,21 @@ fn may_be_rename_of(new_revision: &TaskRevision, source: &str, removed: &Task, r
                 None => may_be_same_source(old_source, source),
             }
         });
-        let has_same_arguments = || {
-            normalized_arguments(&old_revision.spec, &new_revision.spec)
-                == normalized_arguments(&new_revision.spec, &old_revision.spec)
-        };
-        has_same_module && (has_same_arguments() || !rules.is_enabled(Rule::UnrelatedTaskIsNotHeld))
+        let is_related = || have_related_arguments(&old_revision.spec, &new_revision.spec);
+        has_same_module && (is_related() || !rules.is_enabled(Rule::UnrelatedTaskIsNotHeld))
     })
 }
 
-/// Returns a task's condition and variables, normalized for comparison with those of `other`.
-fn normalized_arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, String>) {
-    let mut blocks = spec.condition.blocks().to_vec();
-    let mut variables = plain_variables(spec);
-    for block in &mut blocks {
-        if let Condition::Services { services: Services::Names(names), .. } = block {
-            names.stable_sort_by(|a, b| a.query.cmp(&b.query));
-            names.dedup();
-        }
-    }
-    blocks.stable_sort_by_key(Condition::queries);
-    blocks.dedup();
-    variables.retain(|name, _| !other.run.sensitive.contains(name));
-    (Condition::from_blocks(blocks), variables)
+/// Whether two tasks have the same variables, and either the same condition or a query in common.
+fn have_related_arguments(a: &TaskSpec, b: &TaskSpec) -> bool {
+    let variables = |spec: &TaskSpec, other: &TaskSpec| {
+        let mut variables = plain_variables(spec);
+        variables.retain(|name, _| !other.run.sensitive.contains(name));
+        variables
+    };
+    let queries = b.queries();
+    variables(a, b) == variables(b, a)
+        && (a.condition == b.condition || a.queries().iter().any(|query| queries.contains(query)))
 }
 
 /// Whether two module sources may be the same. Each agent may keep its local modules in a different directory.
@@ -310,7 +302,7 @@ fn rename_hold(task: &TaskName, predecessors: &[RemovedTask], state: &State) -> 
 mod tests {
     use super::*;
     use crate::definition::consul_query::ServiceQuery;
-    use crate::definition::spec::{NamedService, TerraformWork, Work};
+    use crate::definition::spec::{Condition, NamedService, Services, TerraformWork, Work};
     use crate::registry::Providers;
     use crate::revision::{Digest, Package, PackedModule};
 
@@ -346,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn rename_detection_ignores_service_order_and_variable_sensitivity() {
+    fn rename_detection_needs_one_shared_query_and_ignores_variable_sensitivity() {
         let watching = |names: [&str; 2]| {
             let named = |name: &str| NamedService {
                 query: ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() },
@@ -367,7 +359,8 @@ mod tests {
         };
         let old = watching(["api", "web"]);
         let mut sensitive = watching(["api", "web"]);
-        assert!(waits(&old, &watching(["web", "api"])) && !waits(&old, &watching(["web", "db"])));
+        assert!(waits(&old, &watching(["web", "api"])) && waits(&old, &watching(["web", "db"])));
+        assert!(!waits(&old, &watching(["cache", "db"])));
         sensitive.spec.run.sensitive.extend(["tenant".to_owned()]);
         assert!(waits(&old, &sensitive) && waits(&sensitive, &old));
     }

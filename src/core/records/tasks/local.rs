@@ -12,8 +12,7 @@ use crate::definition::spec::{TerraformWork, Work};
 use crate::records::legacy::tasks::{self as legacy, LegacyModule};
 use crate::records::{TASK, Undecodable, Values};
 use crate::registry::{
-    self, DefinitionDiff, Files, LocalConfig, PendingChanges, Secrets, Task, TaskId, TaskOrigin, TaskRecord,
-    TaskRevision,
+    self, DefinitionDiff, Files, LocalConfig, Ownership, Secrets, Task, TaskId, TaskOrigin, TaskRecord, TaskRevision,
 };
 use crate::task::TaskName;
 
@@ -27,13 +26,13 @@ pub struct LocalTask {
 impl LocalTask {
     /// Creates a task from the fields of `record` that do not depend on revisions.
     pub(super) fn new(record: &TaskRecord) -> Self {
-        let (id, pending_changes, secrets) = (TaskId::default(), PendingChanges::default(), Secrets::default());
+        let (id, ownership, secrets) = (TaskId::default(), Ownership::default(), Secrets::default());
         Self {
             record: Some(TaskRecord {
                 id,
                 current: 0,
                 outcomes: BTreeMap::new(),
-                pending_changes,
+                ownership,
                 secrets,
                 ..record.clone()
             }),
@@ -111,7 +110,7 @@ impl LocalTask {
                 (effective_files, Some(revision))
             }
         };
-        record.pending_changes = PendingChanges::new(effective_files.clone(), effective_files);
+        record.ownership = Ownership::new(effective_files);
         Task { record, revisions: revision.into_iter().map(Arc::new).collect() }
     }
 
@@ -147,7 +146,7 @@ impl LocalTask {
         if let Some(current) = task.current().map(|it| it.number) {
             task.revisions.retain(|revision| revision.number >= current);
         }
-        let is_removed = task.record.deleted && task.record.pending_changes.files_in_effect().definition.is_none();
+        let is_removed = task.record.deleted && task.record.ownership.files_in_effect().definition.is_none();
         let record = if is_removed { None } else { Self::new(&task.record).record };
         let entry = record.as_ref().map_or_else(|| TASK.delete(name), |record| TASK.put(name, record));
         (std::mem::replace(&mut self.record, record) != self.record).then_some(entry)

@@ -28,7 +28,7 @@ fn an_existing_task_keeps_its_revision_until_the_leader_has_the_block_or_a_corre
         let moved = |provider| TaskSpec { description: "moved".to_owned(), ..listing(provider) };
         reload(&mut cluster, "fw.ams fw.fra", &[moved("fw.frq")]);
         assert_eq!(state(&cluster), "fw.ams has its block");
-        assert_eq!(Adoption::due_definition(&cluster.registry, "m", &cluster.leader.agents), Some(&moved("fw.frq")));
+        assert_eq!(cluster.due_definition("m"), Some(&moved("fw.frq")));
 
         reload(&mut cluster, blocks, &[moved(provider)]);
         assert_eq!(state(&cluster), format!("{provider} has its block"));
@@ -41,9 +41,9 @@ fn a_restart_or_a_failover_does_not_end_the_wait() {
         let mut cluster = started("fw.fra", &before);
         let mistyped = [listing("fw.frq")];
         reload(&mut cluster, "fw.fra", &mistyped);
-        for (agent, files) in [("a2", &before[..]), ("a3", &mistyped), ("a1", &mistyped)] {
+        for (agent, files) in [("a2", &mistyped[..]), ("a3", &mistyped), ("a1", &mistyped)] {
             cluster.take_over_with(agent, LocalConfig::new(files.to_vec(), machine("fw.fra")));
-            cluster.reconciler().record_local_config(&"m".into(), ReporterRole::Leader);
+            cluster.followers_catch_up();
             assert_eq!(state(&cluster), expected, "{agent}");
         }
     }
@@ -132,6 +132,19 @@ fn an_excluded_leader_runs_and_edits_a_task_without_dropping_its_block() {
 }
 
 #[test]
+fn a_leader_without_the_block_of_another_site_applies_its_edit() {
+    let mut spec = listing("fw");
+    spec.run.run_on.ids = ["a1".to_owned()].into();
+    let mut cluster = started("fw", std::slice::from_ref(&spec));
+    let excluded = LocalSettings { executor: Some((MemberId::new("a2").unwrap(), BTreeMap::new())), ..machine("") };
+    cluster.take_over_with("a2", LocalConfig::new(vec![spec.clone()], excluded));
+    assert_eq!(cluster.held_back("m"), None);
+    let edited = [TaskSpec { description: "edited".to_owned(), ..spec }];
+    cluster.reload(&edited);
+    assert_eq!(cluster.registry.tasks(), edited);
+}
+
+#[test]
 fn a_leader_waits_only_for_the_block_of_a_task_that_it_may_run() {
     for (executor, expected) in [("a1", "fw.site waits"), ("a4", "fw.site has no block")] {
         let mut cluster = started("fw.hq", &[]);
@@ -172,21 +185,21 @@ fn a_task_whose_revision_needs_a_block_is_reconsidered_when_the_block_arrives() 
     assert!(cluster.registry.missing_value("m").is_none() && cluster.registry.before_changes("m").is_some());
 }
 
-fn listing(provider: &str) -> TaskSpec {
+pub(super) fn listing(provider: &str) -> TaskSpec {
     let mut spec = module(&[]);
     let Work::Terraform(work) = &mut spec.work else { unreachable!() };
     work.providers = vec![provider.to_owned()];
     spec
 }
 
-fn machine(blocks: &str) -> LocalSettings {
+pub(super) fn machine(blocks: &str) -> LocalSettings {
     let providers =
         Providers { blocks: blocks.split_whitespace().map(str::to_owned).collect(), ..Providers::default() };
     LocalSettings { providers, ..LocalSettings::default() }
 }
 
 /// Returns a new cluster whose first leader started with these blocks and tasks.
-fn started(blocks: &str, files: &[TaskSpec]) -> Cluster {
+pub(super) fn started(blocks: &str, files: &[TaskSpec]) -> Cluster {
     let mut cluster = Cluster::new(&[]);
     cluster.take_over_with("a1", LocalConfig::new(files.to_vec(), machine(blocks)));
     for spec in files {
@@ -200,11 +213,10 @@ fn reload(cluster: &mut Cluster, blocks: &str, files: &[TaskSpec]) {
     cluster.reload(files);
 }
 
-/// Restarts the leader with other settings and files.
+/// Restarts every agent with other settings and files.
 fn restart(cluster: &mut Cluster, machine: LocalSettings, files: &[TaskSpec]) {
-    let own = TaskRegistry::new(LocalConfig::new(files.to_vec(), machine), Rules::default());
-    cluster.registry = StoredTasks::read(cluster.store(), &mut BTreeMap::new()).registry(&own);
-    cluster.reconciler().record_local_config(&"m".into(), ReporterRole::Leader);
+    cluster.take_over_with("a1", LocalConfig::new(files.to_vec(), machine));
+    cluster.followers_catch_up();
 }
 
 /// Returns the blocks that keep the leader from deploying this source.

@@ -1,9 +1,9 @@
-//! Which revision a rollback selects, and which file changes supersede it.
+//! Which revision a rollback selects, and when the files own the task again.
 
 use std::time::Duration;
 
 use super::*;
-use crate::definition::spec::{Buffer, Drift, GlobalDefault, Park};
+use crate::definition::spec::{Buffer, Drift, Park};
 use crate::revision::{Package, PackedModule};
 
 use RevisionOutcome::{Failed, NotRun, Succeeded};
@@ -127,59 +127,57 @@ fn a_failed_rollback_is_repeated_only_if_its_target_once_succeeded() {
 }
 
 #[test]
-fn a_global_default_change_does_not_undo_a_rollback_deployment_or_deletion() {
-    let inheriting = |argument, seconds| {
-        let mut spec = command("a", argument);
-        spec.run.warn_behind = Some(Duration::from_secs(seconds));
-        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
-        [spec]
-    };
-    let overrides: [fn(&mut Cluster); 3] = [
+fn an_edit_of_an_operators_task_changes_only_enabled_and_is_reported_once() {
+    let changes: [fn(&mut Cluster); 3] = [
         |cluster| drop(cluster.roll_back("a")),
         |cluster| cluster.send(&command("a", "sent")).unwrap(),
         |cluster| cluster.registry.delete(&"a".into(), String::new(), 0).unwrap(),
     ];
-    for override_files in overrides {
-        let mut cluster = Cluster::new(&inheriting("good", 1));
-        cluster.reload(&inheriting("bad", 1));
-        override_files(&mut cluster);
-        let overridden = cluster.registry.tasks();
-        for seconds in [2, 3] {
-            cluster.reload(&inheriting("bad", seconds));
-            assert_eq!(cluster.registry.tasks(), overridden);
+    for change in changes {
+        let mut cluster = Cluster::new(&[command("a", "good")]);
+        cluster.reload(&[command("a", "bad")]);
+        change(&mut cluster);
+        let mut expected = cluster.registry.tasks();
+        let edited = TaskSpec { description: "edited".to_owned(), ..command("a", "bad") };
+        assert_eq!(cluster.reload(std::slice::from_ref(&edited)), ["a"]);
+        assert!(cluster.reload(std::slice::from_ref(&edited)).is_empty());
+        cluster.followers_catch_up();
+        assert!(cluster.registry.tasks() == expected && cluster.held_back("a").is_some());
+
+        assert!(cluster.reload(&[TaskSpec { enabled: false, ..edited }]).is_empty());
+        for spec in &mut expected {
+            spec.enabled = false;
         }
-        let mut edited = inheriting("bad", 4);
-        edited[0].run.inherited.0.clear();
-        cluster.reload(&edited);
-        assert_eq!(cluster.registry.tasks(), edited, "the same key in the task's block is an edit");
+        assert_eq!(cluster.registry.tasks(), expected);
+        assert!(cluster.reload(&[]).is_empty());
+        assert_eq!((cluster.registry.tasks(), cluster.held_back("a")), (Vec::new(), None));
     }
 }
 
 #[test]
-fn a_global_default_added_during_an_upgrade_does_not_undo_a_rollback() {
-    for (argument, is_edit) in [("bad", false), ("better", true)] {
-        let mut cluster = Cluster::new(&[command("a", "good")]);
-        cluster.reload(&[command("a", "bad")]);
-        let rolled_back = cluster.roll_back("a");
-        cluster.forget_code_hashes("a");
-        let mut spec = command("a", argument);
-        spec.run.warn_behind = Some(Duration::from_secs(1));
-        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
-        cluster.reload(std::slice::from_ref(&spec));
-        assert_eq!(cluster.registry.tasks(), [if is_edit { spec } else { rolled_back }]);
-    }
+fn the_files_are_rolled_back_until_every_voter_has_reverted_them() {
+    let mut cluster = Cluster::new(&[command("a", "good")]);
+    cluster.reload(&[command("a", "bad")]);
+    cluster.followers_catch_up();
+    cluster.roll_back("a");
+    assert!(cluster.reload(&[command("a", "good")]).is_empty());
+    assert!(cluster.registry.entry("a").files_are_rolled_back());
+    cluster.followers_catch_up();
+    assert!(!cluster.registry.entry("a").files_are_rolled_back());
+    cluster.reload(&[command("a", "better")]);
+    assert_eq!(cluster.registry.tasks(), [command("a", "better")]);
 }
 
 #[test]
-fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
-    for correction in ["good", "better"] {
-        let mut cluster = Cluster::new(&[command("a", "good")]);
-        cluster.reload(&[command("a", "bad")]);
-        cluster.roll_back("a");
-        assert!(cluster.registry.entry("a").files_are_rolled_back());
-        cluster.reload(&[command("a", correction)]);
-        assert!(!cluster.registry.entry("a").files_are_rolled_back());
+fn any_number_of_upgrades_leaves_the_operator_the_owner() {
+    let mut cluster = Cluster::new(&[module(&[("zone", "files")])]);
+    cluster.send(&module(&[("zone", "sent")])).unwrap();
+    for version in 0..2 * REVISIONS_MAX {
+        cluster.run(&version.to_string());
+        cluster.reload(&[module(&[("zone", &version.to_string())])]);
+        cluster.submit("m", Source::Upgrade).unwrap();
     }
+    assert_eq!(cluster.registry.tasks(), [module(&[("zone", "sent")])]);
 }
 
 #[test]
@@ -191,76 +189,21 @@ fn files_created_by_runs_do_not_affect_the_rollback_target_or_undo_a_rollback() 
     }
     cluster.roll_back("m");
     assert_eq!(cluster.apply_module("bad", 99), good);
-    assert_ne!(cluster.apply_module("better", 99), good);
 }
 
 #[test]
-fn a_readme_added_during_an_upgrade_does_not_undo_a_rollback() {
-    for (code, is_edit) in [("bad", false), ("better", true)] {
-        let mut cluster = Cluster::new(&[]);
-        let good = cluster.apply_module("good", 0);
-        cluster.apply_module("bad", 0);
-        cluster.roll_back("m");
-        cluster.forget_code_hashes("m");
-        assert_eq!(cluster.apply_module(code, 1) != good, is_edit);
-    }
-}
-
-#[test]
-fn a_release_0_4_code_hash_does_not_undo_a_rollback() {
-    for (code, has_listing) in [("bad", true), ("bad", false), ("better", true), ("better", false)] {
-        let mut cluster = Cluster::new(&[]);
-        let good = cluster.apply_module("good", 0);
-        cluster.apply_module("bad", 0);
-        cluster.roll_back("m");
-        cluster.apply_module("bad", 1);
-        let mut module_scan = Cluster::module_copy(code, 2);
-        let previous =
-            std::mem::replace(&mut module_scan.code_digests, [("m".to_owned(), Digest::of(&"no dotfiles"))].into());
-        if !has_listing {
-            Arc::make_mut(module_scan.packed.as_mut().unwrap()).file_hashes.clear();
-            module_scan.legacy_code_digests = previous;
-        }
-        assert_eq!(cluster.apply_copy(module_scan) == good, code == "bad", "{code} {has_listing}");
-    }
-}
-
-#[test]
-fn making_a_script_executable_ends_a_rollback() {
+fn an_upgrade_takes_no_module_from_the_files_of_a_rolled_back_task() {
     let mut cluster = Cluster::new(&[]);
     let good = cluster.apply_module("good", 0);
     cluster.apply_module("bad", 0);
     cluster.roll_back("m");
-    let bad = cluster.registry.entry("m").revisions[1].clone();
-    let mut module_scan = Cluster::module_copy("executable", 0);
-    Arc::make_mut(module_scan.packed.as_mut().unwrap()).file_hashes.clone_from(&bad.listing);
-    assert_ne!(cluster.apply_copy(module_scan), good);
-    assert!(!cluster.registry.revision("m").unwrap().has_same_files(&bad));
-}
-
-#[test]
-fn a_task_upgrade_uses_a_rolled_back_module_only_after_an_edit() {
-    let mut cluster = Cluster::new(&[]);
-    let good = cluster.apply_module("good", 0);
-    cluster.apply_module("bad", 0);
-    cluster.roll_back("m");
-    for code in ["bad", "better"] {
-        let mut upgrade = cluster.registry.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
-        upgrade.apply_module_scan(&Cluster::module_copy(code, 1));
-        assert_eq!(upgrade.revision.files().parts["m"] == good, code == "bad");
-    }
+    let mut upgrade = cluster.registry.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
+    upgrade.apply_module_scan(&Cluster::module_copy("better", 1));
+    assert_eq!(upgrade.revision.files().parts["m"], good);
 }
 
 impl Cluster {
-    /// Leaves the task as release 0.3 stored it, without hashes of the code.
-    fn forget_code_hashes(&mut self, name: &str) {
-        self.registry.edit(&name.into(), 0, |task| {
-            let in_effect = task.record.pending_changes.files_in_effect();
-            task.record.pending_changes = PendingChanges::new(in_effect.clone(), in_effect.clone());
-        });
-    }
-
-    fn roll_back(&mut self, name: &str) -> TaskSpec {
+    pub(super) fn roll_back(&mut self, name: &str) -> TaskSpec {
         self.submit(name, Source::Rollback(None)).unwrap();
         self.registry.task(name).unwrap()
     }
@@ -268,10 +211,7 @@ impl Cluster {
     /// Reloads a local module with `run_files` run-generated files, which its README lists, and applies the task.
     /// Returns the hash of the applied package.
     fn apply_module(&mut self, code: &str, run_files: usize) -> Digest {
-        self.apply_copy(Self::module_copy(code, run_files))
-    }
-
-    fn apply_copy(&mut self, module_scan: ModuleScan) -> Digest {
+        let module_scan = Self::module_copy(code, run_files);
         let mut spec = module(&[]);
         let Work::Terraform(work) = &mut spec.work else { unreachable!() };
         work.module = "/m".to_owned();
@@ -289,7 +229,6 @@ impl Cluster {
         let packed = PackedModule {
             packages: [("m".to_owned(), package)].into(),
             file_hashes: [("main.tf".to_owned(), code), ("README.md".to_owned(), digest)].into(),
-            unused: ["README.md".to_owned()].into(),
             ..PackedModule::default()
         };
         ModuleScan {
@@ -300,32 +239,4 @@ impl Cluster {
             ..ModuleScan::default()
         }
     }
-}
-
-#[test]
-fn a_value_that_is_now_read_as_a_string_does_not_undo_a_rollback_deployment_or_deletion() {
-    let release = |text| module(&[("release", text)]);
-    let corrected = |text| {
-        let mut spec = release(text);
-        spec.run.quoted.0.insert("release".to_owned(), crate::definition::spec::Quoting::Untyped);
-        [spec]
-    };
-    let overrides: [fn(&mut Cluster); 3] = [
-        |cluster| cluster.submit("m", Source::Rollback(Some(1))).unwrap(),
-        |cluster| cluster.send(&module(&[("release", "2")])).unwrap(),
-        |cluster| cluster.registry.delete(&"m".into(), String::new(), 0).unwrap(),
-    ];
-    for override_files in overrides {
-        let mut cluster = Cluster::new(&[release("1.9")]);
-        cluster.reload(&[release("1.10")]);
-        override_files(&mut cluster);
-        let overridden = cluster.registry.tasks();
-        cluster.reload(&corrected("\"1.10\""));
-        assert_eq!(cluster.registry.tasks(), overridden);
-        cluster.reload(&corrected("\"1.20\""));
-        assert_eq!(cluster.registry.tasks(), corrected("\"1.20\""));
-    }
-    let mut cluster = Cluster::new(&[release("1.10")]);
-    cluster.reload(&corrected("\"1.10\""));
-    assert_eq!(cluster.registry.tasks(), corrected("\"1.10\""));
 }

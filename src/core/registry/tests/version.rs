@@ -8,8 +8,9 @@ fn a_change_stays_pending_until_the_cluster_version_supports_it() {
     let files = [ordered("a"), ordered("new")];
     cluster.reload(&files);
     cluster.take_over("a2", &files);
+    cluster.followers_catch_up();
     assert_eq!(cluster.registry.tasks(), [command("a", "1"), ordered("new")]);
-    assert_eq!(Adoption::due_definition(&cluster.registry, "a", &cluster.leader.agents), Some(&files[0]));
+    assert_eq!(cluster.due_definition("a"), Some(&files[0]));
 
     cluster.leader.reader_version = 12;
     cluster.reconciler().handle_version_raised();
@@ -23,6 +24,7 @@ fn a_reverted_change_leaves_nothing_in_the_store() {
     cluster.reload(&[ordered("a")]);
     cluster.store();
     cluster.reload(&[command("a", "1")]);
+    cluster.followers_catch_up();
     assert_eq!(*cluster.store(), before);
 }
 

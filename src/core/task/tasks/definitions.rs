@@ -119,6 +119,13 @@ impl DefinitionHandler<'_> {
         }
     }
 
+    /// Sets whether the task's next run will find an edit of its module.
+    pub(crate) fn set_has_module_edit(&mut self, task: &str, has_edit: bool) {
+        if let Some(id) = self.task_states.id_by_name_if(task, |it| it.definition.has_module_edit != has_edit) {
+            self.task_states[id].definition.has_module_edit = has_edit;
+        }
+    }
+
     /// Triggers tasks whose configuration is new or changed, and clears any backoff caused by the old configuration. A
     /// scheduled command waits for its next scheduled time.
     pub(crate) fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>, at: Moment) {

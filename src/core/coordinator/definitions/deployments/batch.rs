@@ -31,6 +31,7 @@ pub(super) fn skip_response(
     let task = &submission.spec.name;
     let Some(member) = options.batch else { return Ok(None) };
     let Some(outcome) = reason_to_skip(submission, member, state) else {
+        check_rollback_ended(submission, state)?;
         return if member.record_only { Err(RegistryError::Superseded(task.clone()).into()) } else { Ok(None) };
     };
     let mut deployment = super::unstored_deployment(submission, outcome);
@@ -38,9 +39,26 @@ pub(super) fn skip_response(
     if !options.auto_approve {
         return Ok(Some(RequestProgress::Unchanged(ChangeResponse::Deployment(deployment))));
     }
+    definitions::commits::check_latest(submission, state)?;
     state.registry.record_deployed(submission, state.time.wall.as_second());
     definitions::store(task, state);
     Ok(Some(RequestProgress::Changed(ChangeResponse::Deployment(deployment))))
+}
+
+/// Rejects an edit of a task that was rolled back, because it may still contain that change. Only the revision's own code
+/// ends the rollback.
+fn check_rollback_ended(submission: &Submission, state: &State) -> Result<(), RegistryError> {
+    let (name, uploaded) = (&submission.spec.name, &submission.revision);
+    let task = state.registry.entry(name);
+    let is_reverted = task.latest().is_some_and(|latest| {
+        latest.digest() == uploaded.digest()
+            || uploaded.uploaded_code_digest.is_some() && uploaded.uploaded_code_digest == latest.uploaded_code_digest
+    });
+    if is_reverted || task.rolled_back_revision().is_none() {
+        Ok(())
+    } else {
+        Err(RegistryError::RolledBack(name.clone()))
+    }
 }
 
 /// Returns why a batch skips this task, if it does.

@@ -23,6 +23,8 @@ pub struct DeployOptions {
     pub sent_code: Option<Digest>,
     /// The task directory of the batch.
     pub directory: Option<TaskDirectory>,
+    /// The commit that the batch has recorded for that directory.
+    pub recorded_commit: Option<String>,
     /// Set if the task is deployed as part of a batch.
     pub batch: Option<BatchMember>,
 }
