@@ -42,11 +42,16 @@ impl Cluster {
         let leader = LeaderInfo { agents, stores_modules: true, ..LeaderInfo::default() };
         let mut cluster =
             Self { registry: TaskRegistry::default(), adoption: Adoption::default(), leader, values: Values::new() };
-        cluster.take_over("a1", files);
-        for spec in files {
-            cluster.reconciler().create_from_first_files(&spec.name);
-        }
+        cluster.bootstrap(LocalConfig::new(files.to_vec(), LocalSettings::default()));
         cluster
+    }
+
+    fn bootstrap(&mut self, config: LocalConfig) {
+        self.registry = TaskRegistry::new(config, Rules::default());
+        (self.leader.agents.leader, self.leader.origin.epoch) = ("a1".to_owned(), 1);
+        for name in self.registry.names() {
+            self.reconciler().create_from_first_files(&name);
+        }
     }
 
     fn reconciler(&mut self) -> Reconciler<'_> {

@@ -201,10 +201,7 @@ pub(super) fn machine(blocks: &str) -> LocalSettings {
 /// Returns a new cluster whose first leader started with these blocks and tasks.
 pub(super) fn started(blocks: &str, files: &[TaskSpec]) -> Cluster {
     let mut cluster = Cluster::new(&[]);
-    cluster.take_over_with("a1", LocalConfig::new(files.to_vec(), machine(blocks)));
-    for spec in files {
-        cluster.reconciler().create_from_first_files(&spec.name);
-    }
+    cluster.bootstrap(LocalConfig::new(files.to_vec(), machine(blocks)));
     cluster
 }
 
