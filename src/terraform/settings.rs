@@ -185,7 +185,7 @@ mod tests {
         let addresses = |login: &str, host: &str| {
             let args = json!({
                 "url": format!("https://{login}:pw@{host}/api"), "update": [{"Server": host}], "username": login,
-                "hostname": "{{ env \"FW\" }}", "host_key": login,
+                "hostname": "{{ env \"FW\" }}", "server_password": login,
             });
             let task_env = [("BIGIP_HOST".to_owned(), host.to_owned())].into();
             Provider { args: args.as_object().unwrap().clone(), task_env, ..Provider::default() }.addresses()

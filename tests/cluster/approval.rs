@@ -255,7 +255,8 @@ fn changed_review_settings_invalidate_a_pending_plan_on_reload_but_not_on_failov
     net.site.wait_leader(1, &[1, 2]);
     net.site[1].wait_log("skipping run: nothing has changed");
     assert_eq!((net.waits(1, &[]), net.made()), (second, vec![]));
-    // A reload is an explicit operator action.
+    // A reload applies an edit once that leader has had the files in effect.
+    reload(&mut net, 1, "approval = \"always\"");
     reload(&mut net, 1, "approval = \"destroy\"");
     net.eventually_made(&["made one"]);
     assert_eq!(net.wait_idle(1), "success");

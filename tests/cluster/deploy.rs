@@ -195,7 +195,7 @@ fn a_deployment_applies_the_values_and_the_files_of_the_plan_that_was_confirmed(
 }
 
 #[test]
-fn only_an_edit_made_after_a_rollback_takes_effect() {
+fn the_module_of_a_created_task_takes_effect_again_once_an_operator_selects_it() {
     let net = Net::found("");
     net.write("made", "");
     net.set_value("x");
@@ -210,7 +210,11 @@ fn only_an_edit_made_after_a_rollback_takes_effect() {
     assert_eq!(net.record(), "one x\ntwo x\none x\n");
     net.edit_module("three");
     net.ok("task run -wait sent");
-    assert_eq!(net.record(), "one x\ntwo x\none x\nthree x\n");
+    assert_eq!(net.record(), "one x\ntwo x\none x\n");
+    net.ok("task deploy -auto-approve sent");
+    net.edit_module("four");
+    net.ok("task run -wait sent");
+    assert_eq!(net.record(), "one x\ntwo x\none x\nthree x\nfour x\n");
     net.site.end();
 }
 

@@ -191,12 +191,20 @@ fn a_task_returns_disabled_and_with_its_pending_removals() {
         Fixture::start(3, "", r#"changes = true command = ["sh", "-c", "cat >> DIR/inputs; echo >> DIR/inputs"]"#);
     lb.run(0, "task disable lb");
     let complete = lb.remove_task();
+    let reload_followers = |lb: &mut Fixture| {
+        for agent in [1, 2] {
+            lb.0.configure(agent);
+            lb.run(agent, "reload");
+        }
+    };
+    reload_followers(&mut lb);
     lb.list(&["b"]);
     assert!(lb.0[0].stop().success());
     lb.0.wait_leader(1, &[1, 2]);
     assert_eq!(lb.0[1].json("/v1/tasks")["tasks"], json!([]));
 
     lb.0.shape.more = complete;
+    reload_followers(&mut lb);
     lb.0.start(0);
     lb.0.wait_leader(0, &[0, 1, 2]);
     lb.wait_task(0, "the task is back", |task| task["summary"]["status"] == "disabled");

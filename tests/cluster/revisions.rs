@@ -454,7 +454,7 @@ fn a_scheduled_time_applies_an_edit_of_the_module() {
     .into();
     write(&site, "1");
     site.bootstrap();
-    site[0].wait_log("scheduled task triggered but had no changes");
+    eventually("a scheduled time is skipped", || task(&site, 0)["events"][1]["success"] == true);
     write(&site, "2");
     eventually("the edit is applied", || made(&site) == ["1", "2"]);
     site.end();
@@ -462,7 +462,7 @@ fn a_scheduled_time_applies_an_edit_of_the_module() {
 
 #[test]
 fn a_leader_with_a_retired_provider_address_does_not_run_the_task() {
-    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let configure = |site: &mut Site, address: &str| {
         site.shape.more = format!(
             "terraform_provider \"terraform\" {{ task_env {{ DEVICE_HOST = \"{address}\" }} }}\n\

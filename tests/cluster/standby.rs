@@ -209,15 +209,15 @@ fn the_first_run_from_a_module_copy_auto_applies_only_deletes_caused_by_inputs()
 }
 
 #[test]
-fn each_agent_runs_its_own_arguments_as_an_executor_and_as_the_next_leader() {
+fn every_agent_runs_the_revisions_arguments_as_an_executor_and_as_the_next_leader() {
     let mut site = Site::new(3, "wan", "30s", Vec::new());
     site.shape.in_cluster.push_str("executors = \"members\"");
     let device = site.path().join("device");
     for agent in 0..3 {
         let id = &site[agent].id;
         let script = site[agent].dir.join("sync.sh");
-        put(&script, &format!("echo {id} $OF_{id} > {}", device.display()));
-        let keys = format!("command = {}\n run_env {{ set = {{ OF_{id} = \"own\" }} }}", json!(["sh", script]));
+        put(&script, &format!("echo {id} > {}", device.display()));
+        let keys = format!("command = {}", json!(["sh", script]));
         site.shape.more = format!("task {{\n name = \"t\"\n {keys}\n run_on {{ ids = [\"a2\"] }}\n}}\n");
         site.start(agent);
     }
@@ -227,7 +227,7 @@ fn each_agent_runs_its_own_arguments_as_an_executor_and_as_the_next_leader() {
         // The reload returns once the leader has this agent's configuration.
         assert!(site.command(1, &["reload"]).status.success());
         assert!(site.command(2, &["task", "run", "-wait", "t"]).status.success());
-        assert_eq!(fs::read_to_string(&device).unwrap(), "a2 own\n");
+        assert_eq!(fs::read_to_string(&device).unwrap(), "a1\n");
         site[leader].kill();
     }
     site.end();

@@ -299,6 +299,7 @@ fn a_guard_keeps_its_instances_after_a_harmless_edit_and_after_a_rollback() {
     assert!(deployment.status.success(), "{deployment:?}");
     add(3);
 
+    reload(&mut site, task("third", "blue"));
     reload(&mut site, task("third", "green"));
     until("the guard blocks", || guard(&site).contains("its revision differs from the applied one"));
     let rollback = site.command(0, &["task", "rollback", "-auto-approve", "t"]);

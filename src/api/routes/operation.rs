@@ -182,6 +182,7 @@ mod tests {
         ("GET", "/v1/status/cluster", "read any"),
         ("GET", "/status/cluster", "read any"),
         ("GET", "/v1/attention", "read any"),
+        ("POST", "/v1/cluster/commits", "admin any"),
         ("GET", "/v1/cluster", "read any"),
         ("GET", "/v1/cluster/tasks", "read any"),
         ("GET", "/v1/tasks", "read any"),

@@ -62,8 +62,7 @@ pub(super) fn render(
         let reason =
             if cluster.leader.is_some() { "the leader is not responding" } else { "none run without a leader" };
         screen.line("Tasks", Style::Warn, &stale::describe_age(tasks, reason, now).unwrap_or_default());
-        // An earlier release and `alive` mode have no warning about them.
-        if tasks.deleted.iter().any(|task| !tasks.held_back_files.contains_key(task)) {
+        if !tasks.deleted.is_empty() {
             screen.line("Deleted", Style::Plain, &deleted_tasks_note(&tasks.deleted));
         }
         write_tasks(&mut screen, rows);

@@ -180,7 +180,7 @@ pub(super) fn reload(
     for task in state.registry.names() {
         let is_held = state.tasks.view().task_holds(&task).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
         let is_current = |registry| Adoption::has_current_files(registry, &task);
-        if is_held && is_current(&state.registry) && !is_current(&old_registry) {
+        if is_held && old_registry.has(&task) && is_current(&state.registry) && !is_current(&old_registry) {
             state.change_holds(&task, &HoldChange::Release(Reason::OutdatedFiles));
         }
     }

@@ -14,7 +14,7 @@ use quorate_cluster::collections::Collect as _;
 pub(super) use self::decision::{AdoptionContext, AdoptionEffect, WaitReason};
 pub use self::reports::{FilesReport, Reporters};
 use super::ownership::Progress;
-use super::{Files, LeaderInfo, TaskRegistry};
+use super::{Files, LeaderInfo, TaskOrigin, TaskRegistry, is_hash_of};
 use crate::definition::TaskSpec;
 use crate::extensible::is_default;
 use crate::task::TaskName;
@@ -99,10 +99,14 @@ impl Adoption {
         let has_caught_up =
             if context.task.is_file_defined() { verdict.has_caught_up } else { situation.matches_revision };
         let operator = context.operator_change().filter(|_| !has_caught_up && !is_removal);
+        let is_unedited =
+            |spec| matches!(&context.task.record.origin, TaskOrigin::Files { hash, .. } if is_hash_of(hash, spec));
         match verdict.progress {
             _ if !leader.stores_modules || is_removal && !registry.has(name) => None,
+            // `quorate status` lists a deleted task anyway, so only an edit of it is worth a warning.
+            _ if context.task.record.deleted && registry.local_config.spec(name).is_some_and(is_unedited) => None,
             _ if operator.is_some() => operator,
-            _ if context.task.is_replacement() && situation.files.definition.is_some() => Some(HeldBack::Deleted),
+            _ if context.task.is_replacement() => situation.files.definition.map(|_| HeldBack::Deleted),
             Progress::Outdated => Some(HeldBack::Outdated),
             Progress::Waits(voters) if !(situation.matches_revision && situation.keeps_enabled) => {
                 Some(HeldBack::Waits(voters))
@@ -111,7 +115,8 @@ impl Adoption {
         }
     }
 
-    /// Returns the leader's definition of a task if it would create a revision, but for a missing block or version.
+    /// Returns the leader's definition of a task if it would create a revision, but for a missing block or version. A
+    /// voter that is down does not count, so that a failover does not hide what the edit was waiting for.
     pub fn due_definition<'a>(
         &self,
         name: &TaskName,
@@ -119,7 +124,10 @@ impl Adoption {
         leader: &LeaderInfo,
     ) -> Option<&'a TaskSpec> {
         let context = AdoptionContext::new(name, self, registry, leader);
-        let is_due = context.task.record.ownership.decide(&context.current_situation()).progress == Progress::Due;
+        let is_due = match context.task.record.ownership.decide(&context.current_situation()).progress {
+            Progress::Waits(voters) => voters.iter().all(|voter| leader.agents.down.contains(voter)),
+            progress => progress == Progress::Due,
+        };
         registry.local_config.spec(name).filter(|_| is_due && context.operator_change().is_none())
     }
 

@@ -60,7 +60,7 @@ fn the_documented_pipeline_deploys_new_dependent_tasks_from_any_checkout() {
     checkout.shell(0, "cd modules/common; cp main.tf main.tf.bak; touch .terraform.lock.hcl");
     assert_eq!(deploy(&checkout, 0), "firewall=skipped dns=unchanged", "nor does a backup or a dotfile");
     checkout.write("modules/common/helper.sh", "true");
-    assert_eq!(checkout.json(0, &format!("{} -json", pull_request.trim()))["tasks"][0]["outcome"], "planned");
+    assert_eq!(checkout.json(11, &format!("{} -json", pull_request.trim()))["tasks"][0]["outcome"], "refused");
     checkout.site.end();
 }
 
@@ -68,9 +68,10 @@ fn the_documented_pipeline_deploys_new_dependent_tasks_from_any_checkout() {
 fn a_directory_deploy_stops_at_a_failure_and_skips_a_rolled_back_task() {
     let checkout = Checkout::found("");
     checkout.write_command("a", "echo a1", "");
+    assert_eq!(deploy(&checkout, 0), "a=applied");
     checkout.write_command("b", "cat DIR/b", "policy { retries = 0 }");
     checkout.write_command("c", "echo c1", "");
-    assert_eq!(deploy(&checkout, 11), "a=applied b=failed c=skipped");
+    assert_eq!(deploy(&checkout, 11), "a=unchanged b=failed c=skipped");
     checkout.write("b", "b1\n");
     assert_eq!(deploy(&checkout, 0), "a=unchanged b=applied c=applied");
     checkout.write_command("a", "echo a2", "");
@@ -78,8 +79,8 @@ fn a_directory_deploy_stops_at_a_failure_and_skips_a_rolled_back_task() {
     checkout.shell(0, "quorate task rollback -auto-approve a");
     assert_eq!(deploy(&checkout, 0), "a=skipped c=unchanged");
     checkout.write_command("a", "echo a3", "");
-    assert_eq!(deploy(&checkout, 0), "a=applied c=unchanged");
-    assert_eq!(checkout.lines("device"), ["a1", "b1", "c1", "a2", "a1", "a3"]);
+    assert_eq!(deploy(&checkout, 11), "a=refused c=unchanged");
+    assert_eq!(checkout.lines("device"), ["a1", "b1", "c1", "a2", "a1"]);
     checkout.site.end();
 }
 

@@ -99,7 +99,7 @@ fn a_rename_is_refused_until_the_listed_commands_have_moved_its_state() {
     rename("c");
     checkout.write_command("d", "true", "");
     checkout.write_command("e", "true", r#"after = ["c"]"#);
-    assert_eq!(deploy(&checkout, 11), "c=refused d=applied e=skipped");
+    assert_eq!(deploy(&checkout, 11), "d=applied c=refused e=skipped");
     follow(11, MERGE, "move");
     checkout.shell(0, "rm tasks/e.hcl");
     assert_eq!((deploy(&checkout, 0).as_str(), checkout.lines("device").len()), ("d=unchanged c=applied", 1));

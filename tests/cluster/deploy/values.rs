@@ -72,46 +72,11 @@ fn strings_reach_the_module_as_written() {
 }
 
 #[test]
-fn a_corrected_value_in_a_task_directory_does_not_undo_a_rollback() {
-    let bench = Bench::start(MODULE, "");
-    bench.deploy("1.9", "");
-    // A variable file is sent without quotes, as earlier releases sent `variables`.
-    bench.sandbox.file("v.tfvars", "value = 1.10");
-    bench.sandbox.file("tasks/t.hcl", r#"task { name = "t" module = "./m" variable_files = ["v.tfvars"] }"#);
-    bench.ok("task deploy -auto-approve -task-dir tasks");
-    assert_eq!(bench.device(), "1.1");
-    bench.ok("task rollback -auto-approve t");
-    for (value, applied) in [("1.10", "1.9"), ("1.20", "1.20")] {
-        bench.deploy(value, "");
-        assert_eq!(bench.device(), applied);
-    }
-}
-
-#[test]
 fn host_names_and_text_with_a_comment_sign_reach_the_module_as_written() {
     let bench = Bench::start(MODULE, "");
     for value in ["2.time.example.net", "1999#Autumn?"] {
         bench.deploy(value, "");
         assert_eq!(bench.device(), value);
-    }
-}
-
-#[test]
-fn a_rollback_survives_if_an_earlier_release_corrected_only_some_of_the_values() {
-    let bench = Bench::start(&format!("{MODULE}variable \"mode\" {{ default = \"\" }}\n"), "");
-    bench.deploy("good", "");
-    let deploy = |keys: &str| {
-        bench.sandbox.file("tasks/t.hcl", format!("task {{ name = \"t\" module = \"./m\" {keys} }}"));
-        bench.ok("task deploy -auto-approve -task-dir tasks");
-        bench.device()
-    };
-    // That release sent the mode with quotes, and the conditional without.
-    let conditional = r#"true ? "bad" : "worse""#;
-    bench.sandbox.file("v.tfvars", format!("mode = \"0644\"\nvalue = {conditional}"));
-    assert_eq!(deploy(r#"variable_files = ["v.tfvars"]"#), "bad");
-    bench.ok("task rollback -auto-approve t");
-    for (mode, applied) in [("0644", "good"), ("0600", conditional)] {
-        assert_eq!(deploy(&format!("variables = {{ mode = {mode:?}, value = {conditional:?} }}")), applied);
     }
 }
 

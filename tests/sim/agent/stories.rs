@@ -191,6 +191,13 @@ fn the_differing_files_of_a_new_leader_are_a_warning_and_no_obstacle() -> Result
 }
 
 #[test]
+fn a_pending_removal_of_an_uploaded_task_suggests_no_deployment() -> Result<(), Violation> {
+    let snapshot = world_after(&[Deletes, Deploys, Gets(2, 0), Dies(1)], Rules::default(), 1, false)?.leader_snapshot();
+    assert!(snapshot.held_back_files.is_empty() && snapshot.tasks.get(SITE).unwrap().obstacles.is_empty());
+    Ok(())
+}
+
+#[test]
 fn an_unchanged_older_module_is_no_edit_of_a_recreated_task() -> Result<(), Violation> {
     let steps = [Edits(1, 11), Runs, Deletes, TakesFiles, Dies(1), Runs];
     let world = world_after(&steps, Rules::default(), 1, false)?;

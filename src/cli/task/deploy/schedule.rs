@@ -99,7 +99,9 @@ mod tests {
         for _ in 0..6 {
             let started = start_all(&mut schedule);
             sizes.push(started.len());
-            started.into_iter().for_each(|task| schedule.finish(task, true));
+            for task in started {
+                schedule.finish(task, true);
+            }
         }
         assert_eq!(sizes, [1, 2, 4, 8, 8, 8]);
     }

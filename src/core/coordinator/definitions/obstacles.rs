@@ -88,7 +88,7 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
     } else if let Some(address) = state.registry.retired_address(name) {
         let message =
             format!("the leader, {}, does not run the task, because {}", state.settings.local_id, address.reason());
-        return Some(ObstacleKind::RevisionUnusable.self_clearing(message));
+        return Some(ObstacleKind::RevisionUnusable.cleared_by("systemctl restart quorate", message));
     } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
         format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {

@@ -39,7 +39,8 @@ const RULES: &[(&str, &[Step], u64, &str)] = &[
     // The owner.
     ("a deployment", &[Deploy("zone=2"), Reload(1, "size=2"), Reload(2, "size=2"), Reload(3, "size=2")], 2, "Deployed"),
     ("a rollback", &[Reload(1, "code=2"), RollBack, Write(1, "code=3"), Read(1)], 3, "RolledBack"),
-    ("a deletion", &[Delete, Reload(1, "zone=2"), Elect(2)], 0, "Deleted"),
+    ("a deletion", &[Delete, Reload(1, "zone=2")], 0, "Deleted"),
+    ("a deletion without an edit", &[Delete, Elect(2)], 0, ""),
     ("a single agent", &[LoseVote(2), LoseVote(3), Deploy("zone=2"), Restart(1, "zone=3")], 2, "Deployed"),
     ("files that match only on the leader", &[Deploy("zone=2"), Reload(1, "zone=2"), Reload(1, "zone=3")], 2, "Deployed"),
     ("files that match on every voter", &[Deploy("zone=2"), Reload(1, "zone=2"), Reload(2, "zone=2"), Reload(3, "zone=2"), Reload(1, "zone=3")], 3, ""),
@@ -53,6 +54,7 @@ const RULES: &[(&str, &[Step], u64, &str)] = &[
     ("a follower that must reload is needed", &[Restart(1, "code=2"), Restart(2, "code=2"), Write(3, "code=2 zone=2"), Read(3)], 1, "Waits(a3)"),
     ("a revision needs the module's contents", &[Write(1, "code=2"), ReadHashes(1)], 1, ""),
     ("the next read supplies them", &[Write(1, "code=2"), ReadHashes(1), Read(1)], 2, ""),
+    ("a task block waits for the module that belongs to it", &[Reload(2, "code=2 zone=2"), Reload(3, "code=2 zone=2"), Write(2, "code=3 zone=3"), Elect(2), Write(2, "code=2 zone=2"), Poll(2), Reload(1, "code=2 zone=2")], 1, ""),
     ("an edit that no run has read", &[Deploy("zone=2"), DeployFiles, Write(1, "code=2"), Poll(1)], 3, ""),
     ("a change before the first election", &[Write(1, "zone=2"), Bootstrap("")], 0, ""),
     // What each agent supplies.
