@@ -82,7 +82,9 @@ fn render(body: &Body) -> String {
         lines.push(format!("    waits: {}", clean(&reason)));
     }
     if !body.leading {
-        let outlook = if body.differs.is_empty() {
+        let outlook = if body.waiting.values().any(Vec::is_empty) {
+            "`quorate status` says why its files have no effect"
+        } else if body.differs.is_empty() {
             "changes take effect once the leader has loaded them too"
         } else {
             "to apply its changes, copy them to the leader and reload the leader"

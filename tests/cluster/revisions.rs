@@ -429,6 +429,7 @@ fn a_module_edit_after_a_rollback_waits_until_an_operator_selects_the_files() {
     assert!(inspected.status.success() && !test_support::stdout(&inspected).contains("Mbit"), "{inspected:?}");
     assert!(succeeds(&["task", "run", "-wait", "net"]) && succeeds(&["task", "upgrade", "-auto-approve", "net"]));
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5kbit"]);
+    assert_eq!([(); 2].map(|()| site.command(0, &["reload"]).status.code()), [Some(11), Some(0)]);
     assert!(succeeds(&["task", "deploy", "-auto-approve", "net"]));
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit", "5kbit"]);
 

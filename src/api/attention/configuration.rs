@@ -61,7 +61,7 @@ fn missing_blocks(id: &str, health: &MemberHealthBody) -> Option<ProblemBody> {
     let blocks: Vec<&String> = health.missing_blocks.values().flatten().collect_set().into_iter().collect();
     let text = format!(
         "{id} is missing {}, so as the leader it could not run {}. Unless a rollout is replacing those blocks, add them \
-         and reload it. A provider's address needs a restart",
+         and reload it, or restart it for a provider's address",
         format_names(&blocks),
         format_names(&tasks)
     );

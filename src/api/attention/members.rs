@@ -44,7 +44,7 @@ pub(super) fn held_back_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
         let problem = ProblemBody::warning(kind, Subject::task(task), text);
         // A pause refuses the deployment.
         match command.as_ref().filter(|_| tasks.pause.is_none()) {
-            Some(command) => problem.with_step("To use the leader's files instead of the revision", command),
+            Some(command) => problem.with_step("To let the leader's files replace what is in effect", command),
             None => problem,
         }
     })
@@ -57,8 +57,10 @@ pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
         let diffs = diffs.iter().filter(|(task, _)| !is_leader || !tasks.held_back_files.contains_key(*task));
         let names: Vec<String> = diffs.clone().map(|(task, diff)| format!("{task} {}", diff.label())).collect();
         let advice = match diffs.clone().find(|(_, diff)| **diff == DefinitionDiff::OnlyHere) {
+            // Those tasks have their own warning, which says what to do.
+            _ if diffs.clone().any(|(task, _)| tasks.held_back_files.contains_key(task)) => String::new(),
             _ if !is_leader => {
-                ". They have no effect until every voter has loaded them, or you reload the leader with them".to_owned()
+                ". They have no effect. Update them, or to apply them, copy them to the leader and reload it".to_owned()
             }
             Some((task, _)) => format!(
                 ". Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \

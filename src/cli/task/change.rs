@@ -207,8 +207,8 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let run_notes = describe_runs(&response, name);
     let config_note = if response.get("in_files").is_some() {
         format!(
-            "    The configuration files still define it. It stays deleted, even across agent restarts, until you edit\n    \
-             its definition and reload, or run 'quorate task deploy {display_name}'.\n"
+            "    The configuration files still define it. It stays deleted, even across agent restarts, until you run\n    \
+             'quorate task deploy {display_name}'.\n"
         )
     } else {
         String::new()

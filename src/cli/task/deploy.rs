@@ -34,7 +34,7 @@ pub(in super::super) struct DeployArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["task_file", "names"])]
     task_dir: Option<PathBuf>,
     /// With -task-dir, deploy a Git commit that is older than the directory's latest
-    #[arg(long, requires = "task_dir")]
+    #[arg(long, requires = "task_dir", conflicts_with_all = ["task_file", "names"])]
     allow_older: bool,
     /// Name of a task to deploy from the leader's configuration files
     #[arg(value_name = "TASK NAME", conflicts_with = "task_file")]

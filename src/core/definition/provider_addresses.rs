@@ -48,7 +48,7 @@ pub struct RetiredAddress {
     pub(crate) provider: String,
     pub(crate) argument: String,
     pub(crate) value: Digest,
-    /// The agent that made that run.
+    /// The agent that made the latest such run.
     pub(crate) agent: String,
 }
 

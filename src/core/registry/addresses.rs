@@ -65,9 +65,8 @@ impl Reconciler<'_> {
         let Some(used) = self.voter_addresses().get(agent).copied().flatten() else { return };
         let mut retired = task.record.retired_addresses.clone();
         for (provider, argument, value) in shared.iter().filter(|(provider, ..)| work.providers.contains(provider)) {
-            if used.get(provider, argument).is_some_and(|used| used != value)
-                && !retired.iter().any(|it| (&it.provider, &it.argument, it.value) == (provider, argument, value))
-            {
+            if used.get(provider, argument).is_some_and(|used| used != value) {
+                retired.retain(|it| (&it.provider, &it.argument) != (provider, argument));
                 let (provider, argument, agent) = (provider.clone(), argument.clone(), agent.to_owned());
                 retired.push(RetiredAddress { provider, argument, value, agent });
             }

@@ -40,6 +40,8 @@ pub struct Adoption {
     pub(super) reports: BTreeMap<String, Arc<FilesReport>>,
     /// What this leader has not had of the files in effect, by task.
     pub(super) gaps: rpds::RedBlackTreeMapSync<TaskName, FilesGap>,
+    /// The tasks whose module a run has found edited, without effect, since the last reload.
+    pub(crate) ignored_edits: BTreeSet<TaskName>,
 }
 
 /// What a leader has not had of a task's files in effect. Its changes to that may be of any age, so they are no edit.
@@ -131,7 +133,8 @@ impl Adoption {
         registry.local_config.spec(name).filter(|_| is_due && context.operator_change().is_none())
     }
 
-    /// Returns the existing or new tasks that do not use the files of `agent`, each with the voters that have other files.
+    /// Returns the existing or new tasks that do not use the files of `agent`, each with the voters that must load them
+    /// too. An operator's task has none.
     pub fn pending_tasks(
         &self,
         agent: &str,
@@ -144,9 +147,11 @@ impl Adoption {
             let ownership = &context.task.record.ownership;
             let voters = situation.followers.iter().copied().chain([(&leader.agents.leader, Some(&situation.files))]);
             let files = voters.clone().find(|(voter, _)| *voter == agent)?.1?;
-            let is_unused = !ownership.is_in_effect(files)
-                || registry.has(name) && context.operator_change().is_some() && !situation.matches_revision;
-            let others = voters.filter(|(_, theirs)| !theirs.is_some_and(|theirs| ownership.are_equal(theirs, files)));
+            let is_operators = registry.has(name) && context.operator_change().is_some() && !situation.matches_revision;
+            let is_unused = is_operators || !ownership.is_in_effect(files);
+            let others = voters.filter(|(_, theirs)| {
+                !is_operators && !theirs.is_some_and(|theirs| ownership.are_equal(theirs, files))
+            });
             is_unused.then(|| others.map(|(voter, _)| voter.clone()).collect_set().into_iter().collect())
         };
         registry.tasks.keys().filter_map(|name| Some((name.clone(), other_voters(name)?))).collect_map()

@@ -117,6 +117,7 @@ impl<'a> Reconciler<'a> {
         keeps_instances: impl Fn(&str) -> bool,
     ) -> Vec<TaskName> {
         let old_registry = self.registry.clone();
+        let ignored_edits = std::mem::take(&mut self.adoption.ignored_edits);
         let mut unapplied = Vec::new();
         if !self.leader.stores_modules {
             self.adoption.gaps = rpds::RedBlackTreeMapSync::default();
@@ -124,7 +125,7 @@ impl<'a> Reconciler<'a> {
         self.registry.set_local_specs(specs);
         self.registry.cache_module_scans(module_scans);
         for name in self.registry.names() {
-            let is_edited = self.is_edited_since(&old_registry, &name);
+            let is_edited = ignored_edits.contains(&name) || self.is_edited_since(&old_registry, &name);
             self.reconcile(&name);
             let context = self.context(&name);
             if is_edited && context.operator_change().is_some() && !context.current_situation().matches_revision {

@@ -182,7 +182,7 @@ impl DirectoryDeployment<'_> {
     /// Refuses a new module task that may be another under a new name, because it would create everything twice.
     fn possible_rename(&self, task: &PackedTask, missing_modules: &[&str]) -> Option<Report> {
         let name = &task.spec.name;
-        if self.flags.is_plan_only() || task.spec.module().is_none() || !task.spec.enabled {
+        if task.spec.module().is_none() || !task.spec.enabled {
             return None;
         }
         let reason = if self.cluster.is_none() {
@@ -197,6 +197,10 @@ impl DirectoryDeployment<'_> {
                 )
             })?
         };
+        if self.flags.is_plan_only() {
+            print_stderr(&format!("==> Warning: a deployment will refuse '{name}': {}", clean(&reason)));
+            return None;
+        }
         let mut report = Report::refused(name, &reason);
         report.json["error"]["code"] = MAY_BE_RENAMED.into();
         Some(report)

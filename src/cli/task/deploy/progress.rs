@@ -62,7 +62,7 @@ impl<'a> Progress<'a> {
         }
         let names = self.unapplied.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         Err(Failure::new(format!(
-            "these tasks were not applied: {names}\nRerun this command to continue; it skips the tasks that are done."
+            "these tasks were not applied: {names}\nResolve the cause, and rerun this command; it skips the tasks that are done."
         )))
     }
 }

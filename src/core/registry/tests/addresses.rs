@@ -56,6 +56,16 @@ fn a_shared_address_is_retired_from_the_first_success_with_another() {
 }
 
 #[test]
+fn only_the_agent_of_the_latest_run_can_return_to_the_old_address() {
+    let mut site = Site::new(["old"; 3]);
+    site.restart(["new", "old", "new"]);
+    site.succeed();
+    site.cluster.reconciler().record_addresses_used(&"m".into(), "a3", &site.shared);
+    site.restart(["old", "old", "new"]);
+    assert!(site.is_retired("old"));
+}
+
+#[test]
 fn an_address_that_was_never_shared_and_a_template_retire_nothing() {
     for (before, after) in [(["own", "old", "old"], "new"), (["old"; 3], "")] {
         let mut site = Site::new(before);
