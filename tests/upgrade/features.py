@@ -103,7 +103,7 @@ class Trial:
                 agent.expect("POST", "/v1/cluster/reload")
             for leader in (a3, other, a3, editor):
                 if leader is a3:
-                    self.replace([a3], self.old)
+                    self.replace([a3], self.old).command("step-down", "-to", a3.id)
                 site.lead(leader).run_task("edited")
                 applied = (site.dir / "device").read_text().strip()
                 require(applied == str(number), f"{leader.id} applies edit {number}, not {applied}")
