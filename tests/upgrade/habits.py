@@ -271,6 +271,37 @@ def waiting_plan(trial: Trial) -> None:
     trial.wait_for("edge", "made")
 
 
+def approved_chain(trial: Trial) -> None:
+    """A chain whose first task has applied an approved plan neither runs again nor stops."""
+    site = trial.site
+    services = 'condition "services" { inventory = "site" names = ["web"] }\nbuffer_period { enabled = false }'
+    value = 'join(",", [for it in values(var.services) : it.id])'
+    site.configuration = (
+        f'inventory "site" {{ command = ["cat", "{site.dir}/list"] every = "1s" }}\n'
+        + trial.recording_task("fw", value, f'approval = "always"\n{services}')
+        + trial.recording_task("lb", value, f'after = ["fw"]\n{services}')
+    )
+
+    def add(leader: Agent, *ids: str) -> None:
+        (site.dir / "next").write_text(json.dumps([{"id": it, "name": "web", "address": it} for it in ids]))
+        (site.dir / "next").replace(site.dir / "list")
+        until("an approval", lambda: leader.command("task", "approve", "-auto-approve", "fw").returncode == 0)
+        trial.wait_for("lb", ",".join(ids))
+        command(leader, "task", "wait")
+
+    def run_ids(leader: Agent) -> set[str]:
+        return {event["id"] for name in ("fw", "lb") for event in leader.events(name)}
+
+    leader = site.start(trial.old)
+    add(leader, "a")
+    before = run_ids(leader)
+    leader = trial.restart(trial.new)
+    command(leader, "task", "wait")
+    require(run_ids(leader) == before, "nothing runs again")
+    add(leader, "a", "b")
+    require(trial.applied("fw") == ["a", "a,b"], f"each plan is applied once: {trial.applied('fw')}")
+
+
 def definition_of_the_leader(trial: Trial) -> None:
     """A key that only the leader has survives an upgrade after which another agent leads. Each has its own secret."""
     site = trial.site
@@ -329,6 +360,7 @@ HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (change_during_a_pause, 1),
     (readme_after_a_rollback, 1),
     (waiting_plan, 1),
+    (approved_chain, 3),
     (definition_of_the_leader, 3),
     (own_arguments, 3),
 ]
