@@ -433,6 +433,13 @@ fn a_module_edit_after_a_rollback_waits_until_an_operator_selects_the_files() {
     assert!(succeeds(&["task", "deploy", "-auto-approve", "net"]));
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit", "5kbit"]);
 
+    assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
+    check_out(&site, 5, "Mbit", "# ignored, and then deployed");
+    assert!(succeeds(&["task", "run", "-wait", "net"]) && succeeds(&["task", "deploy", "-auto-approve", "net"]));
+    assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
+    assert!(succeeds(&["reload"]), "nothing was edited since this rollback");
+    assert!(succeeds(&["task", "deploy", "-auto-approve", "net"]));
+
     check_out(&site, 5, "Mbit", "typo {");
     assert!(succeeds(&["pause"]) && succeeds(&["reload"]) && !succeeds(&["task", "inspect", "net"]));
     assert_ne!(task(&site, 0)["sync"]["reason"]["name"], "revision-rejected", "an inspection changes nothing");

@@ -40,8 +40,9 @@ pub struct Adoption {
     pub(super) reports: BTreeMap<String, Arc<FilesReport>>,
     /// What this leader has not had of the files in effect, by task.
     pub(super) gaps: rpds::RedBlackTreeMapSync<TaskName, FilesGap>,
-    /// The tasks whose module a run has found edited, without effect, since the last reload.
-    pub(crate) ignored_edits: BTreeSet<TaskName>,
+    /// The module edits that runs have found since the last reload, each as the number of the deployment or rollback
+    /// that kept it from taking effect.
+    pub(super) ignored_edits: BTreeMap<TaskName, u64>,
 }
 
 /// What a leader has not had of a task's files in effect. Its changes to that may be of any age, so they are no edit.
@@ -80,6 +81,14 @@ impl Adoption {
     fn reported_files(&self, agent: &str, name: &str) -> Option<&Files> {
         let report = self.report(agent).filter(|report| !report.unloaded.contains(name))?;
         Some(report.tasks.get(name).unwrap_or(&NO_FILES))
+    }
+
+    /// Remembers that a run has found a module edit without effect, so that the next reload reports it if an operator's
+    /// revision is the cause.
+    pub(crate) fn record_ignored_edit(&mut self, name: &TaskName, registry: &TaskRegistry) {
+        if let Some(revision) = registry.entry(name).operator_revision() {
+            self.ignored_edits.insert(name.clone(), revision.number);
+        }
     }
 
     /// Whether the leader's files for a task match its revision or the files that last took effect.

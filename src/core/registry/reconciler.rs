@@ -125,7 +125,12 @@ impl<'a> Reconciler<'a> {
         self.registry.set_local_specs(specs);
         self.registry.cache_module_scans(module_scans);
         for name in self.registry.names() {
-            let is_edited = ignored_edits.contains(&name) || self.is_edited_since(&old_registry, &name);
+            let was_ignored = self
+                .registry
+                .entry(&name)
+                .operator_revision()
+                .is_some_and(|it| ignored_edits.get(&name) == Some(&it.number));
+            let is_edited = was_ignored || self.is_edited_since(&old_registry, &name);
             self.reconcile(&name);
             let context = self.context(&name);
             if is_edited && context.operator_change().is_some() && !context.current_situation().matches_revision {

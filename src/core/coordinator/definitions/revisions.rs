@@ -241,7 +241,7 @@ fn adopt_module_edit(
     Reconciler::new(registry, adoption, leader).reconcile(task);
     if is_edited && adoption.held_back(task, registry, leader).is_some_and(|it| it != HeldBack::Overridden) {
         warn!(task = task.as_str(), "the module's edit has no effect: `quorate status` says why");
-        adoption.ignored_edits.insert(task.clone());
+        adoption.record_ignored_edit(task, registry);
     }
     if is_edited {
         registry.mark_changed(task);
