@@ -44,7 +44,7 @@ pub(super) fn held_back_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
         let problem = ProblemBody::warning(kind, Subject::task(task), text);
         // A pause refuses the deployment.
         match command.as_ref().filter(|_| tasks.pause.is_none()) {
-            Some(command) => problem.with_step("To let the leader's files replace what is in effect", command),
+            Some(command) => problem.with_step("To deploy the leader's files instead", command),
             None => problem,
         }
     })
@@ -57,10 +57,10 @@ pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
         let diffs = diffs.iter().filter(|(task, _)| !is_leader || !tasks.held_back_files.contains_key(*task));
         let names: Vec<String> = diffs.clone().map(|(task, diff)| format!("{task} {}", diff.label())).collect();
         let advice = match diffs.clone().find(|(_, diff)| **diff == DefinitionDiff::OnlyHere) {
-            // Those tasks have their own warning, which says what to do.
-            _ if diffs.clone().any(|(task, _)| tasks.held_back_files.contains_key(task)) => String::new(),
+            // Each of these tasks has its own warning, which says what to do.
+            _ if diffs.clone().all(|(task, _)| tasks.held_back_files.contains_key(task)) => String::new(),
             _ if !is_leader => {
-                ". They have no effect. Update them, or to apply them, copy them to the leader and reload it".to_owned()
+                ". They have no effect. Update them, or copy them to the leader and reload it to apply them".to_owned()
             }
             Some((task, _)) => format!(
                 ". Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \
@@ -114,15 +114,19 @@ fn module_mismatch(
         Some(command) => command == RELOAD_COMMAND,
         None => is_leader && obstacle.name.is_any(&[ObstacleKind::FilesWait, ObstacleKind::ClusterVersion]),
     };
-    let mut differing_tasks = health.differing_copies.clone();
-    differing_tasks.retain(|name| !is_leader || !tasks.held_back_files.contains_key(name));
+    let is_held_back = |name: &String| is_leader && tasks.held_back_files.contains_key(name);
     let tasks = &tasks.tasks;
-    for task in tasks.iter().filter(|task| task.files_rolled_back || task.obstacles.iter().any(is_explained)) {
-        differing_tasks.retain(|name| *name != task.name);
-    }
+    // A health report can still name a task that has been deleted.
+    let reported = health.differing_copies.iter().collect_set();
+    let differing_tasks: Vec<&String> = tasks
+        .iter()
+        .filter(|task| reported.contains(&task.name) && !is_held_back(&task.name))
+        .filter(|task| !task.files_rolled_back && !task.obstacles.iter().any(is_explained))
+        .map(|task| &task.name)
+        .collect();
     let task = match &differing_tasks[..] {
         [] => return None,
-        [only] => only,
+        [only] => only.as_str(),
         _ => "NAME",
     };
     let problem = |explanation| {

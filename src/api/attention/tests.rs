@@ -36,10 +36,22 @@ fn identical_problems_are_grouped_and_approvals_are_listed_last() {
 
 #[test]
 fn deploy_is_suggested_only_for_differing_files_on_the_leader() {
-    let differs = json!({"health_score": 0, "differing_copies": ["fw"]});
-    let found = list(&json!({"a1": differs, "a2": differs}), &[]);
+    let differs = json!({"health_score": 0, "differing_copies": ["deleted", "fw"]});
+    let found = list(&json!({"a1": differs, "a2": differs}), &[task("fw", &[window()])]);
     let advice: Vec<_> = found.iter().map(|it| (it.subject.name.as_str(), it.command.as_deref())).collect();
     assert_eq!(advice, [("a1", Some("quorate task deploy fw")), ("a2", None)]);
+}
+
+#[test]
+fn a_followers_differing_files_get_advice_unless_each_task_has_its_own_warning() {
+    let has_advice = |differences: Value| {
+        let held_back = json!({"fw": {"reason": "rolled-back", "text": "it was rolled back"}});
+        let tasks = json!({"answered_by": "a1", "tasks": [], "request_id": "r", "differences": {"a2": differences},
+                           "held_back_files": held_back});
+        members::differing_files(&serde_json::from_value(tasks).unwrap()).any(|it| it.text.contains("Update them"))
+    };
+    assert!(!has_advice(json!({"fw": "changed"})));
+    assert!(has_advice(json!({"fw": "changed", "lb": "changed"})));
 }
 
 #[test]
