@@ -291,9 +291,10 @@ fn rename_hold(task: &TaskName, predecessors: &[RemovedTask], state: &State) -> 
         ", and first resolve its unsaved state, as `quorate status` describes".to_owned()
     };
     let message = format!(
-        "it would recreate the resources of '{previous}', a removed task with a related condition, and the same module and \
-         variables{others_hint}.{deployment_hint} If it is a different task, {delete_hint}`{dismiss}` keeps the old Terraform \
-         state and lets the task run. Otherwise, make sure that it is '{previous}' under a new name{unsaved_hint}"
+        "it would recreate the resources of '{previous}', a removed task with the same module and variables, and an \
+         overlapping condition{others_hint}.{deployment_hint} If it is a different task, {delete_hint}`{dismiss}` keeps \
+         the old Terraform state and lets the task run. Otherwise, make sure that it is '{previous}' under a new \
+         name{unsaved_hint}"
     );
     Hold { command: format!("quorate state move {previous} {task}"), ..Hold::new(task, Reason::Renamed, message) }
 }
