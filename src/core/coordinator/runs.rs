@@ -346,6 +346,7 @@ impl Runs {
         | Call::Outputs { run, .. }
         | Call::KilledListeners { run, .. }
         | Call::AppliedResources { run, .. }
+        | Call::NothingChanged { run, .. }
         | Call::Changes { run, .. }) = call
         else {
             return false;
@@ -364,6 +365,7 @@ impl Runs {
         | Call::Inspected { from, run, .. }
         | Call::KilledListeners { from, run, .. }
         | Call::AppliedResources { from, run, .. }
+        | Call::NothingChanged { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Rejected("this call is only for executors".to_owned())));
@@ -426,6 +428,10 @@ impl Runs {
             }
             Call::KilledListeners { listeners, .. } => {
                 state.tasks.run(run).record_killed_listeners(listeners);
+                return state.emit(Output::Reply(id, Reply::Done));
+            }
+            Call::NothingChanged { attempt, .. } => {
+                state.tasks.run(run).record_nothing_changed(attempt);
                 return state.emit(Output::Reply(id, Reply::Done));
             }
             Call::AppliedResources { resources, .. } => {

@@ -192,6 +192,9 @@ pub enum Call {
     SetAsideUnsavedState { task: TaskName, run: RunId },
     /// From the leader: cancels a run.
     Cancel { run: RunId, reason: CancelReason, grace: Option<Duration> },
+    /// From an executor: the finishing attempt did not succeed, and Terraform began no change. Sent once, and may be lost.
+    /// Needs cluster version 14.
+    NothingChanged { from: ExecutorProcess, run: RunId, attempt: u32 },
 }
 
 /// The response to a `Call`.

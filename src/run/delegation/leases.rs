@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::clock;
-use quorate_cluster::Lease;
 use quorate_cluster::member::MemberState;
+use quorate_cluster::{Feature, Lease};
 use quorate_core::coordinator::Plan;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
 use quorate_core::delegation::{DelegatedRuns, DelegationRules, DelegationTiming, LeaderResponse};
@@ -201,6 +201,13 @@ impl DelegatedLeases {
     pub(crate) async fn report_applied_resources(&self, run: RunId, resources: Vec<ResourceId>) {
         let call = Call::AppliedResources { from: self.executor_process(), run, resources };
         self.report_once(run, call).await;
+    }
+
+    /// Reports that an unsuccessful attempt began no change, unless the leader may be too old to understand that.
+    pub(crate) async fn report_nothing_changed(&self, run: RunId, attempt: u32) {
+        if !self.contains(run) || self.transport.allows(Feature::TypedCauses) {
+            self.report_once(run, Call::NothingChanged { from: self.executor_process(), run, attempt }).await;
+        }
     }
 
     /// Sends a detail of the run's result.

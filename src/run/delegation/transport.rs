@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_cluster::View;
+use quorate_cluster::{Feature, View};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::task::CancelReason;
 use quorate_core::task::{RunId, StartAttempt};
@@ -94,6 +94,11 @@ impl Transport {
         let response = self.control.request(address, request, timeout).await?;
         // A different version may respond differently, or not at all.
         if response.status == 200 { codec::decode_frame(&response.body).ok() } else { None }
+    }
+
+    /// Whether every agent supports this feature.
+    pub(super) fn allows(&self, feature: Feature) -> bool {
+        self.views.borrow().version.allows(feature)
     }
 }
 

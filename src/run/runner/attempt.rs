@@ -137,6 +137,7 @@ impl<'a> Attempt<'a> {
             failed_services: OnceLock::new(),
             has_init_failed: false.into(),
             was_killed: false.into(),
+            may_have_changed: start.spec.module().is_none().into(),
             may_have_lost_changes: false.into(),
             me: &runner.me,
             authority: &runner.authority,
@@ -154,6 +155,13 @@ impl<'a> Attempt<'a> {
         }
         if let Some(changes) = run.resources.take(start.kind, &result.outcome, run.mask()) {
             runner.authority.delegated_leases.report_changes(start.run, changes).await;
+        }
+        let has_stopped = matches!(
+            result.outcome,
+            Outcome::Failure(_) | Outcome::TimedOut(_) | Outcome::Cancelled(_) | Outcome::Interrupted(_)
+        );
+        if has_stopped && start.kind.applies() && !run.may_have_changed.into_inner() {
+            runner.authority.delegated_leases.report_nothing_changed(start.run, start.attempt).await;
         }
         let exit_code = run.exit_code.into_inner();
         AttemptResult {

@@ -51,6 +51,8 @@ pub(super) struct RunContext<'a> {
     pub(super) has_init_failed: AtomicBool,
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
+    /// Whether the attempt may have begun a change. Only Terraform's output can rule that out.
+    pub(super) may_have_changed: AtomicBool,
     /// Whether an apply may have made a change that the stored state does not have.
     pub(super) may_have_lost_changes: AtomicBool,
     pub(super) me: &'a MemberId,

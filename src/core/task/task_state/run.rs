@@ -90,6 +90,8 @@ pub(in crate::task) struct CurrentAttempt {
     pub(in crate::task) executor: Option<MemberId>,
     /// The exit code of the attempt's last process.
     pub(in crate::task) exit_code: Option<i32>,
+    /// Whether the attempt is known to have ended before Terraform began a change.
+    pub(in crate::task) has_changed_nothing: bool,
     /// See [`RunEvent::service_failure`].
     pub(in crate::task) service_failure: Option<String>,
     /// See [`RunEvent::unconfirmed_ids`].

@@ -57,12 +57,15 @@ impl AttemptCompletion<'_> {
             }
             Outcome::Planned(_) if run.approval == ApprovalUse::Used => Effect::Partial,
             Outcome::Planned(_) | Outcome::Unchanged => Effect::Untouched,
-            _ if run.attempt.exited_at.is_some() => Effect::Partial,
+            _ if run.attempt.exited_at.is_some() && !run.attempt.has_changed_nothing => Effect::Partial,
             Outcome::Interrupted(_) => Effect::None,
             _ => Effect::Untouched,
         };
         order.end_attempt(&task, self.run, effect);
         let Some(run) = self.task_state.run.as_mut() else { return };
+        if run.attempt.has_changed_nothing && matches!(effect, Effect::Untouched | Effect::None) {
+            run.attempt.basis.results.clone_from(&self.task_state.history.saved().last_success.results);
+        }
         if run.attempt.service_failure.is_none() && !has_skipped_failures {
             return;
         }

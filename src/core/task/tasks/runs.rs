@@ -69,6 +69,13 @@ impl RunHandler<'_> {
         }
     }
 
+    /// Records that the attempt with this number left the device as it was.
+    pub(crate) fn record_nothing_changed(&mut self, number: u32) {
+        if let Some(run) = self.task_states.run_mut(self.id).filter(|run| run.attempt.number == number) {
+            run.attempt.has_changed_nothing = true;
+        }
+    }
+
     /// Records the services for which the attempt failed, just before it finishes as a success.
     pub(crate) fn record_failed_services(&mut self, task: &TaskName, failed: FailedServices) {
         if let Some(run) = self.task_states.run_mut(self.id) {

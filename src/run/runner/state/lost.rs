@@ -50,6 +50,7 @@ pub(in crate::runner) fn record_end(
         Ok(ProcessResult { exit: Exit::Code(code), .. }) => ApplyEnd::Exited(Some(*code)),
         _ => ApplyEnd::Exited(None),
     };
+    workspace.run.may_have_changed.fetch_or(!effects.has_changed_nothing(), Ordering::Relaxed);
     workspace.was_apply_killed.store(was_killed, Ordering::Relaxed);
     workspace.run.may_have_lost_changes.store(effects.may_have_lost_changes(end), Ordering::Relaxed);
     *workspace.effects() = effects;
