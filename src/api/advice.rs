@@ -69,10 +69,11 @@ fn steps(task: &str, obstacle: &Obstacle, step: &Next) -> Vec<StepBody> {
     let effect = if step.actor == Actor::Agent && obstacle.command().is_none() { Hasten } else { Resolve };
     let (effect, purpose) = match step.cause {
         _ if step.successor.is_some() => (Resolve, "To try another leader for"),
-        Some(ObstacleKind::Guard) => {
+        Some(ObstacleKind::Guard | ObstacleKind::OnlyKept) => {
             let preview = for_task(Inspect, "To preview the removals of", &format!("quorate task inspect {task}"));
             return vec![preview, for_task(Override, "To apply them to", command)];
         }
+        Some(ObstacleKind::SourceFailing) => (Override, "To apply the current response to"),
         Some(ObstacleKind::Window) => (Override, "To override the window of"),
         Some(ObstacleKind::Approval) => (effect, "To review and approve the plan of"),
         Some(ObstacleKind::Held) => (effect, "After those checks, to release"),

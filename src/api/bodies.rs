@@ -501,7 +501,7 @@ pub struct ClusterTaskBody {
     #[serde(flatten)]
     #[cfg_attr(test, schemars(with = "task_warnings::WarningFields"))]
     pub warnings: TaskWarnings,
-    /// With `per_service`: the services that failed, or whose failing instances the task keeps.
+    /// The services whose failing instances the task keeps, and with `per_service` those that failed.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
     /// The Consul permission that the task needs to search for an existing Terraform state.

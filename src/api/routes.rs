@@ -145,8 +145,8 @@ routes! {
         describe("runTask", "Run a task now (not in CTS)")
             .about(
                 "Returns 409 while a guard blocks the task, unless the request overrides it. With \
-                 `guard_mode = \"keep\"`, the run has the kept instances.")
-            .flag("override_guard", "Apply the loss of instances for which the task's guard trips.")
+                 `guard_mode = \"keep\"`, the run also has the missing instances.")
+            .flag("override_guard", "Apply the loss for which the task's guard trips, and end a wait for entries that Consul lost.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);

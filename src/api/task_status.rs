@@ -120,6 +120,7 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::ClusterVersion
         | Kind::Undefined
         | Kind::Guard
+        | Kind::OnlyKept
         | Kind::SourceFailing
         | Kind::KeyConflict
         | Kind::NoExecutor

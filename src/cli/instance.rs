@@ -159,7 +159,7 @@ fn details(task: &InstanceTask, now: LocalTime) -> Vec<String> {
     details.extend(task.error_summary.as_ref().map(|error| format!("error: {error}")));
     details.extend(commands);
     match (task.has.as_str(), task.listed) {
-        _ if task.kept => details.push("kept, because fewer than half of its service's instances pass".to_owned()),
+        _ if task.kept => details.push("kept, because too few of its service's instances pass".to_owned()),
         _ if !details.is_empty() => {}
         ("no", true) => details.push("the task's next run adds it".to_owned()),
         ("yes", false) => details.push("the task's next run removes it".to_owned()),

@@ -25,7 +25,7 @@ pub struct StartArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
     pub once: bool,
-    /// With -once, also run the tasks that have fewer instances than their `min_instances`
+    /// With -once, also run the tasks that have too few instances, or only failing ones
     #[arg(long, requires = "once")]
     pub override_guard: bool,
     /// Print the plan for every task to standard output without applying it, then exit

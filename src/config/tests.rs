@@ -73,7 +73,7 @@ fn per_service_needs_instances_whose_health_no_filter_tests() {
     let with = |blocks: &str| task(&format!("command = [\"a\"]\n per_service = true\n {blocks}"));
     let blocks = r#"condition "services" { names = ["web", "api"] } condition "services" { regexp = "db" }"#;
     let spec = good(&with(blocks)).tasks.remove(0);
-    assert_eq!(spec.queries().iter().filter(|query| query.includes_failing()).count(), 3);
+    assert_eq!(format!("{:?}", spec.queries()).matches("includes_failing: true").count(), 3);
     let needs_condition = "`per_service` needs a `condition \"services\"`";
     let tests_status = "`per_service` cannot be used with a `filter` on `Checks.Status`";
     assert_named(&[
@@ -85,6 +85,15 @@ fn per_service_needs_instances_whose_health_no_filter_tests() {
     let pinned = "high_availability { cluster { version = 12 gossip { bind = \"127.0.0.1\" } } }";
     let warnings = format!("{:?}", good(&format!("{pinned}\n{}", with(blocks))).metadata.warnings);
     assert!(warnings.contains("waits for cluster version 13"), "{warnings}");
+}
+
+#[test]
+fn a_minimum_of_zero_gets_no_warning_on_a_task_without_services() {
+    for (min, has_warning) in [(0, false), (1, true)] {
+        let text =
+            task(&format!("command = [\"a\"]\n min_instances = {min}\n condition \"consul-kv\" {{ path = \"a\" }}"));
+        assert_eq!(format!("{:?}", good(&text).metadata.warnings).contains("has no effect"), has_warning);
+    }
 }
 
 #[test]

@@ -292,6 +292,12 @@ impl Coordinator {
         self.state.tasks.waits().record_fresh(query, requested_at);
     }
 
+    /// Handles the response to [`Output::CheckState`].
+    pub fn handle_state_check(&mut self, task: &str, may_have_resources: bool, time: Time) {
+        self.state.time = time;
+        self.state.tasks.inputs().handle_state_check(task, may_have_resources);
+    }
+
     /// Records the queries that are currently failing, with human-readable reasons.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, QueryFault>, time: Time) {
         self.state.time = time;
@@ -641,6 +647,7 @@ impl Coordinator {
                     self.runs.cancel(run, task::CancelReason::Preempted, None, state);
                 }
                 TaskOutput::SecretsReadable(task) => definitions::retries::retry_or_defer(&task, state),
+                TaskOutput::CheckState(spec) => state.emit(Output::CheckState(spec)),
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
                 TaskOutput::RequestCompleted { ticket, task, error } => {
                     callers::complete_run_request(ticket, &task, error, state);

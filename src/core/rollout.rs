@@ -8,6 +8,7 @@
 //! | [`chain`] | how tasks depend on each other, and whether those dependencies are valid |
 //! | `progress` | what a chained task has applied, as stored by the cluster |
 //! | `order` | which instances and outputs a chained task receives, and when another task triggers it |
+//! | `failing` | which failing instances a task keeps |
 //! | [`device`] | which instances a task's device has |
 //! | [`preview`] | how a plan describes the instances that a run would add and remove |
 //! | [`wait`] | when a caller that waits for tasks may proceed |
@@ -16,6 +17,7 @@
 
 pub mod chain;
 pub mod device;
+pub(crate) mod failing;
 mod instances;
 mod order;
 mod outputs;

@@ -12,7 +12,8 @@
 //! | [`gate`] | all obstacles of a task |
 //! | [`next`], [`successors`] | what happens next to a task, and who acts; when to advise a leadership transfer |
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
-//! | [`default_guard`] | whether a task lost its last instances on purpose |
+//! | [`failing`] | which failing instances a task has, and so may keep |
+//! | [`default_guard`] | whether a task lost its last instances, keys or catalog services on purpose |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`retry_policy`] | when and how a failed task runs again |
@@ -53,11 +54,12 @@ mod assigner;
 mod attempts;
 mod comparison;
 mod conflicts;
-mod default_guard;
+pub(crate) mod default_guard;
 mod document;
 pub mod drift;
 mod executor_view;
 pub mod explain;
+mod failing;
 mod gate;
 mod guards;
 mod history;

@@ -53,6 +53,10 @@ pub trait Source: Send + Sync {
     /// Reads these watched queries again, and sends [`Update::Refreshed`] for each after its data. A failure sends nothing.
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: Duration);
 
+    /// Ends the wait for [lost entries](QueryFault::has_lost_entries). Each of these queries then sends its current
+    /// result as one that follows a gap, even if it is unchanged or was not waiting.
+    fn stop_awaiting(&self, _queries: &BTreeSet<Query>) {}
+
     /// Searches the services of these queries for an instance, regardless of its health and of their filters. Sends no
     /// update, and never sends `name` to the source.
     fn look_up<'a>(&'a self, queries: &'a [Query], name: &'a InstanceName) -> BoxFuture<'a, BTreeMap<Query, Lookup>>;
@@ -98,7 +102,7 @@ pub trait Resources: std::fmt::Debug + Send + Sync {
 /// An update from a source.
 #[derive(Debug)]
 pub enum Update {
-    /// A complete new result, or an empty one whose failing instances changed.
+    /// A complete new result, including its [failing instances](quorate_core::definition::Instance::is_failing).
     Data {
         /// The query that the result is for.
         query: Query,

@@ -54,8 +54,8 @@ impl WatchedConsul {
     }
 
     /// Switches the agent under test to the responses of a newer Consul.
-    pub(crate) fn as_newer(&mut self) -> &Newer {
-        self.newer.get_or_insert_with(|| Newer::before(self.server.port()))
+    pub(crate) fn as_newer(&mut self) {
+        self.newer.get_or_insert_with(|| Newer::before(self.server.port()));
     }
 
     /// The port for the agent under test.

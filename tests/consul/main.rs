@@ -7,6 +7,7 @@
 mod agent;
 mod enterprise;
 mod filters;
+mod losses;
 mod many;
 mod newer;
 mod outages;

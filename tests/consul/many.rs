@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use quorate::definition::Instance;
 use quorate::definition::consul_query::{ConsulQuery, ServiceQuery};
 use quorate::source::consul::Settings;
 use serde_json::json;
@@ -201,6 +202,7 @@ async fn a_node_failure_is_noticed_in_an_enterprise_namespace() {
             "catalog/register",
             &json!({"Node": "m", "Address": "10.0.0.1", "SkipNodeUpdate": true, "Check": check}),
         );
-        watcher.until(status, |it| it.instances(&all).is_some_and(|it| it.len() == count)).await;
+        let selected = |instances: &[Instance]| instances.iter().filter(|instance| !instance.is_failing).count();
+        watcher.until(status, |watcher| watcher.instances(&all).map(selected) == Some(count)).await;
     }
 }

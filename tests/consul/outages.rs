@@ -56,6 +56,7 @@ async fn watches_resume_after_consul_restarts_without_data() {
     consul.register_node("a", "web", "passing");
     watcher.until_instances(&web, &["a/web", "b/web"]).await;
     watcher.until_pairs(&k, &[]).await;
+    assert!(watcher.infos[&k].follows_gap);
     consul.put_key("k", "new");
     watcher.until_pairs(&k, &[("k", "new")]).await;
     for n in 0..41 {

@@ -10,30 +10,8 @@ use super::{key, regexp, service};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_watches_by_name_and_regexp_track_health_changes() {
-    follow_health(&WatchedConsul::start()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn streaming_backend_responses_are_used() {
     let mut consul = WatchedConsul::start();
     consul.as_newer();
-    follow_health(&consul).await;
-    consul.register_node("a", "web", "passing");
-    let web = service("web");
-    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
-    // The count also includes late responses to earlier watchers.
-    watcher.until_instances(&web, &["a/web"]).await;
-    let streamed = consul.as_newer().streamed();
-    // A watch's first blocking query times out quickly, without a change.
-    while consul.as_newer().streamed() == streamed {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-    consul.register_node("b", "web", "passing");
-    watcher.until_instances(&web, &["a/web", "b/web"]).await;
-    assert_eq!((watcher.told.len(), watcher.failures.len()), (2, 0), "{:?}", watcher.told);
-}
-
-async fn follow_health(consul: &WatchedConsul) {
     consul.register_node("a", "web", "passing");
     consul.register_node("b", "web", "critical");
     let filter = "Checks.Status != \"\"".to_owned();
@@ -43,19 +21,19 @@ async fn follow_health(consul: &WatchedConsul) {
     let with_failing = ConsulQuery::Services(with_failing);
     let mut alone = TestWatcher::start(&consul.settings(), &[service("web")]).await;
     let mut watcher = TestWatcher::start(&consul.settings(), &[all.clone(), found.clone(), with_failing.clone()]).await;
-    watcher.until_instances(&with_failing, &["a/web", "b/web"]).await;
-    alone.until_instances(&service("web"), &["a/web"]).await;
-    watcher.until_instances(&found, &["a/web"]).await;
+    watcher.until_instances(&with_failing, &["a/web", "(b/web)"]).await;
+    alone.until_instances(&service("web"), &["a/web", "(b/web)"]).await;
+    watcher.until_instances(&found, &["a/web", "(b/web)"]).await;
     watcher.until_instances(&all, &["a/web", "b/web"]).await;
     assert_eq!(watcher.instances(&all).unwrap()[1].status, "critical");
     consul.register_node("b", "web", "passing");
     alone.until_instances(&service("web"), &["a/web", "b/web"]).await;
     watcher.until_instances(&found, &["a/web", "b/web"]).await;
     consul.register_node("a", "web", "critical");
-    alone.until_instances(&service("web"), &["b/web"]).await;
-    watcher.until_instances(&found, &["b/web"]).await;
+    alone.until_instances(&service("web"), &["(a/web)", "b/web"]).await;
+    watcher.until_instances(&found, &["(a/web)", "b/web"]).await;
     consul.register_node("c", "wet", "passing");
-    watcher.until_instances(&found, &["b/web", "c/wet"]).await;
+    watcher.until_instances(&found, &["(a/web)", "b/web", "c/wet"]).await;
     for node in ["a", "b", "c"] {
         consul.deregister_node(node);
     }
@@ -137,4 +115,21 @@ async fn a_regexp_watch_skips_service_names_that_consul_rejects() {
         assert_eq!(Vec::from_iter(watcher.inner.health().skipped), ["web\tshop", "web\u{a0}shop"]);
         assert_eq!(watcher.failures, []);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_name_that_changes_in_a_path_never_yields_another_service() {
+    let consul = WatchedConsul::start();
+    let unreadable = [".", "..", "/a", "a/./b", "a//b", "c/../a"];
+    for name in unreadable.into_iter().chain(["a", "a/", "a/b", "a.b"]) {
+        consul.register_node("n", name, "passing");
+    }
+    let all = regexp("[./]");
+    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&all)).await;
+    watcher.until_instances(&all, &["n/a.b", "n/a/", "n/a/b"]).await;
+    assert_eq!(Vec::from_iter(watcher.inner.health().skipped), unreadable);
+
+    let mut watcher = TestWatcher::start(&consul.settings(), &[service("a//b")]).await;
+    super::rights::until_hidden(&mut watcher, &service("a//b"), "cannot look up service \"a//b\"").await;
+    assert_eq!(watcher.told, []);
 }

@@ -1,7 +1,11 @@
 //! Data that a token cannot read is never treated as deleted.
 
-use quorate::definition::Data;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 use quorate::definition::consul_query::{CatalogQuery, ConsulQuery};
+use quorate::definition::{Data, Query};
+use quorate::source::Resources;
 use quorate::source::consul::{ConsulError, Settings};
 use quorate::task::SeenNames;
 use serde_json::json;
@@ -178,17 +182,17 @@ async fn acl_filtering_is_inferred_when_the_permission_query_is_rejected() {
 
     // A total loss is proven by the catalog, or by the token's policies.
     consul.register_node("a", "web", "critical");
-    taking_over(&limited, &["a"]).await.until_instances(&web, &[]).await;
-    taking_over(&root, &["a", "b"]).await.until_instances(&web, &[]).await;
+    taking_over(&limited, &["a"]).await.until_instances(&web, &["(a/web)"]).await;
+    taking_over(&root, &["a", "b"]).await.until_instances(&web, &["(a/web)"]).await;
     let mut watcher = taking_over(&limited, &["a", "b"]).await;
     until_hidden(&mut watcher, &web, "cannot verify node:read for \"b\"").await;
     watcher.inner.set_baselines([(web.clone(), SeenNames::default())].into());
-    watcher.until_instances(&web, &[]).await;
+    watcher.until_instances(&web, &["(a/web)"]).await;
     consul.put("acl/policy", &json!({"Name": "acls", "Rules": "acl = \"read\""}));
     consul.put("acl/role", &json!({"Name": "team", "Policies": [{"Name": "tasks"}]}));
     let token = consul.put("acl/token", &json!({"Policies": [{"Name": "acls"}], "Roles": [{"Name": "team"}]}));
     let reads_rules = Settings { token: token["SecretID"].as_str().unwrap().into(), ..consul.settings() };
-    taking_over(&reads_rules, &["a", "b"]).await.until_instances(&web, &[]).await;
+    taking_over(&reads_rules, &["a", "b"]).await.until_instances(&web, &["(a/web)"]).await;
     until_hidden(&mut taking_over(&reads_rules, &["c"]).await, &web, "is missing node:read for \"c\"").await;
 
     // Consul responds for each key individually.
@@ -217,21 +221,29 @@ async fn an_intentionally_denied_key_does_not_block_the_watch() {
     }
 }
 
+/// The tasks are new, and have no state.
+#[derive(Debug)]
+struct NoResources;
+
+impl Resources for NoResources {
+    fn could_be_removed<'a>(&'a self, _: &'a Query) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_with_stale_acl_permissions_removes_no_instances() {
-    let (mut consul, web) = (start(&[]), service("web"));
+async fn a_new_task_waits_only_for_a_named_service_or_prefix_that_the_token_cannot_read() {
+    let consul = start(&[]);
     fill(&consul);
-    grant(&consul, &LIMITED, &["node \"b\""]);
-    consul.as_newer().keep_rights_of_streams(TOKEN);
-    let anonymous = "acl/token/00000000-0000-0000-0000-000000000002";
-    consul.put(anonymous, &json!({"Policies": [{"Name": "global-management"}]}));
-    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
-    watcher.until_instances(&web, &["a/web", "b/web"]).await;
-    consul.put(
-        "catalog/register",
-        &json!({"Node": "a", "Address": "10.0.0.1", "Service": {"Service": "web", "Port": 2}}),
-    );
-    watcher.until("the new port", |it| it.instances(&web).unwrap()[0].port == 2).await;
-    assert!(consul.as_newer().streamed() > 0);
-    assert!(watcher.told.iter().all(|(_, data)| data.len() == 2), "{:?}", watcher.told);
+    grant(&consul, &LIMITED, &[]);
+    let accepted = [regexp("^db"), catalog("^db"), service("web-none"), key("old", true)];
+    let denied = [(service("db"), "service:read for \"db\""), (key("team", true), "key:read for \"team/\"")];
+    let mut watcher = TestWatcher::start(&with_token(&consul), &[]).await;
+    watcher.inner.set_resources(Arc::new(NoResources));
+    watcher.inner.set_queries(accepted.iter().chain(denied.iter().map(|(query, _)| query)).cloned().collect());
+    for (query, missing) in &denied {
+        until_hidden(&mut watcher, query, missing).await;
+    }
+    watcher.until("the others", |watcher| accepted.iter().all(|query| watcher.last.contains_key(query))).await;
+    assert_eq!(watcher.last.len(), accepted.len());
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::definition::consul_query::ConsulQuery;
-use quorate::definition::{Data, Instance};
+use quorate::definition::{Data, Instance, ResponseInfo};
 use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
 use quorate::task::SeenNames;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -17,6 +17,8 @@ pub(crate) struct TestWatcher {
     pub(crate) inner: Watcher,
     updates: UnboundedReceiver<Update>,
     pub(crate) last: BTreeMap<ConsulQuery, Arc<Data>>,
+    /// What came with the last response to each query.
+    pub(crate) infos: BTreeMap<ConsulQuery, ResponseInfo>,
     /// All responses, in order.
     pub(crate) told: Vec<(ConsulQuery, Arc<Data>)>,
     pub(crate) failures: Vec<(ConsulQuery, ConsulError)>,
@@ -26,7 +28,7 @@ impl TestWatcher {
     pub(crate) async fn start(settings: &Settings, queries: &[ConsulQuery]) -> Self {
         let (inner, updates) = Watcher::new(settings, 1).await.unwrap();
         inner.set_queries(queries.iter().cloned().collect());
-        Self { inner, updates, last: BTreeMap::new(), told: Vec::new(), failures: Vec::new() }
+        Self { inner, updates, last: BTreeMap::new(), infos: BTreeMap::new(), told: Vec::new(), failures: Vec::new() }
     }
 
     /// Starts watching as a new leader, where the last run saw these names.
@@ -42,12 +44,13 @@ impl TestWatcher {
         let end = tokio::time::Instant::now() + TOLD_MAX;
         while !condition(self) {
             let update = tokio::time::timeout_at(end, self.updates.recv()).await;
-            let Ok(Some(Update { query, data, .. })) = update else {
+            let Ok(Some(Update { query, data, info, .. })) = update else {
                 panic!("not told in time: {what}; last: {:?}; failures: {:?}", self.last, self.failures)
             };
             match data {
                 Ok(data) => {
                     self.told.push((query.clone(), Arc::clone(&data)));
+                    self.infos.insert(query.clone(), info);
                     self.last.insert(query, data);
                 }
                 Err(error) => self.failures.push((query, error)),
@@ -76,12 +79,13 @@ impl TestWatcher {
         self.until("the updates so far", |it| it.updates.is_empty()).await;
     }
 
-    /// Waits until the query returns these instances, as `node/id`.
+    /// Waits until the query returns these instances, as `node/id`. Failing ones are in parentheses.
     pub(crate) async fn until_instances(&mut self, query: &ConsulQuery, expected: &[&str]) {
+        let show = |Instance { node, id, is_failing, .. }: &Instance| {
+            if *is_failing { format!("({node}/{id})") } else { format!("{node}/{id}") }
+        };
         self.until(&format!("{query:?} is {expected:?}"), |it| {
-            it.instances(query).is_some_and(|found| {
-                found.iter().map(|it| format!("{}/{}", it.node, it.id)).collect::<Vec<_>>() == expected
-            })
+            it.instances(query).is_some_and(|found| found.iter().map(show).collect::<Vec<_>>() == expected)
         })
         .await;
     }

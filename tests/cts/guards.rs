@@ -341,6 +341,10 @@ fn by_default_a_failing_last_instance_stays_until_it_is_deregistered() {
     site[0].kill();
     site[1].wait_log("guard: no instance is available, and the last one fails its health checks");
     assert_eq!(saved_ids(&device), ["w1"]);
+    assert!(site.command(1, &["task", "run", "-wait", "t"]).status.success());
+    assert_eq!(saved_ids(&device), ["w1"]);
+    let plan = site.command(1, &["task", "inspect", "t"]);
+    assert!(String::from_utf8_lossy(&plan.stdout).contains("1 to remove"), "{plan:?}");
     consul.deregister("w1");
     until("the device is emptied", || saved_ids(&device).is_empty());
     site.end();
@@ -372,7 +376,7 @@ fn after_consul_loses_its_data_the_first_service_to_return_removes_no_other() {
 }
 
 #[test]
-fn a_snapshot_restore_in_consul_removes_no_instance() {
+fn a_snapshot_restore_in_consul_removes_no_instance_until_an_override() {
     let consul = Consul::on_disk(&json!({}), None);
     let sandbox = Sandbox::new();
     let snapshot = |verb: &str| {
@@ -391,6 +395,8 @@ fn a_snapshot_restore_in_consul_removes_no_instance() {
     snapshot("restore");
     until("the task waits", || site[0].get("/v1/cluster/tasks").unwrap().body.contains("index went backward"));
     assert_eq!(saved_ids(&site.path().join("device")), ["w1", "w2"]);
+    assert!(site.command(1, &["task", "run", "-override-guard", "-wait", "t"]).status.success());
+    assert_eq!(saved_ids(&site.path().join("device")), ["w1"]);
     site.end();
 }
 
@@ -438,4 +444,71 @@ fn once_fails_below_min_instances_unless_it_overrides_the_guard() {
     let output = sandbox.run(&["start", "-config-file", "once.hcl", "-once", "-override-guard"]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(saved_ids(&sandbox.path("device")), ["w1"]);
+}
+
+#[test]
+fn once_does_not_destroy_the_resources_of_failing_instances() {
+    let consul = Consul::start();
+    consul.register("web", "w1", "10.0.0.1");
+    let set_health = |status: &str| {
+        consul.check("w1", status);
+        until("the catalog has the status", || consul.get("health/checks/web")[0]["Status"] == status);
+    };
+    let sandbox = Sandbox::new();
+    fs::create_dir(sandbox.path("module")).unwrap();
+    let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { for_each = var.services }\n";
+    sandbox.file("module/main.tf", text);
+    let task = "task {\n name = \"t\"\n module = \"./module\"\n condition \"services\" { regexp = \".*\" }\n}\n";
+    sandbox.file("once.hcl", format!("consul {{ address = \"{}\" }}\n{task}", consul.address()));
+    let once = |more: &[&str]| sandbox.run(&[&["start", "-config-file", "once.hcl", "-once"], more].concat());
+    set_health("critical");
+    assert!(once(&[]).status.success(), "there is no state yet");
+    set_health("passing");
+    assert!(once(&[]).status.success());
+    set_health("critical");
+    let output = once(&[]);
+    assert!(!output.status.success() && stderr(&output).contains("all instances fail their health"), "{output:?}");
+    assert!(once(&["-override-guard"]).status.success());
+}
+
+#[test]
+fn a_firewall_whose_plan_fails_still_admits_a_restarted_instance() {
+    let consul = Consul::start();
+    consul.register("web", "w1", "10.0.0.1");
+    consul.register("web", "w2", "10.0.0.2");
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let [module, api, device] = ["module", "api", "device"].map(|name| site.path().join(name));
+    fs::create_dir(&module).unwrap();
+    fs::write(&api, "").unwrap();
+    let text = format!("variable \"services\" {{}}\noutput \"api\" {{ value = file({}) }}\n", json!(api));
+    fs::write(module.join("main.tf"), text).unwrap();
+    site.shape.in_cluster = String::from("executors = \"members\"");
+    site.shape.more = format!(
+        r#"consul {{ address = "{}" }}
+        buffer_period {{ enabled = false }}
+        task {{
+          name   = "firewall"
+          module = {}
+          run_on {{ ids = ["a3"] }}
+          condition "services" {{ names = ["web"] }}
+        }}
+        task {{
+          name    = "lb"
+          command = {}
+          after   = ["firewall"]
+          condition "services" {{ names = ["web"] }}
+        }}"#,
+        consul.address(),
+        json!(module),
+        json!(["sh", "-c", "cat > $0.next && mv $0.next $0", device])
+    );
+    site.bootstrap();
+    until("both tasks have applied", || saved_ids(&device) == ["w1", "w2"]);
+    fs::remove_file(&api).unwrap();
+    consul.check("w1", "critical");
+    site[0].wait_log("run failed, retrying");
+    assert_eq!(saved_ids(&device), ["w2"]);
+    consul.check("w1", "passing");
+    until("the instance is back", || saved_ids(&device) == ["w1", "w2"]);
+    site.end();
 }

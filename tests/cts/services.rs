@@ -30,18 +30,22 @@ fn names_and_regexp_with_and_without_input() {
     let each = |count| marks.iter().for_each(|checkpoint| checkpoint.wait(count));
     consul.register("web", "web-1", "10.0.0.2");
     each(1);
-    assert_fed(&sandbox, &["api-1", "web-1"]);
+    let marks = all.map(|task| agent.checkpoint(task));
+    let each = |count| marks.iter().for_each(|checkpoint| checkpoint.wait(count));
+    consul.register("web", "web-2", "10.0.0.4");
+    each(1);
+    assert_fed(&sandbox, &["api-1", "web-1", "web-2"]);
 
     // Another service does not matter. Unhealthy instances are gone, also under a regexp (unlike in CTS).
     consul.register("db", "db-1", "10.0.0.3");
     consul.check("web-1", "critical");
     each(2);
-    assert_fed(&sandbox, &["api-1"]);
+    assert_fed(&sandbox, &["api-1", "web-2"]);
     consul.check("web-1", "passing");
     each(3);
     consul.deregister("api-1");
     each(4);
-    assert_fed(&sandbox, &["web-1"]);
+    assert_fed(&sandbox, &["web-1", "web-2"]);
 }
 
 /// The tasks with services as input have exactly these instances.

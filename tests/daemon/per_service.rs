@@ -95,7 +95,7 @@ fn a_broken_check_keeps_its_instances_and_is_a_warning() {
         let (_, text) = balancer.run(command);
         assert!(text.contains("keeps the failing instances of web,"), "{command}: {text}");
     }
-    assert!(balancer.succeed("instance show web-1").contains("kept, because fewer than half"));
+    assert!(balancer.succeed("instance show web-1").contains("kept, because too few"));
 }
 
 #[test]

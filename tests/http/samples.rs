@@ -119,6 +119,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             killed_listeners: Vec::new(),
             service_failures: None,
             services_with_kept_failing: Vec::new(),
+            per_service: false,
             applied_instances: None,
             discovered_instances: None,
             obstacles: Vec::new(),

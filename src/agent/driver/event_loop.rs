@@ -82,6 +82,7 @@ pub(super) struct Queues {
 enum Completion {
     Recovered(Epoch, Result<Box<RecoveredData>, RecoverError>),
     StatesRead(Epoch, coordinator::StateReadResult),
+    StateChecked { task: TaskName, may_have_resources: bool },
     Written(Epoch, Result<(), ProposeError>),
     RunEnded(RunId, Box<RunOutcome>),
     NotAssigned { run: RunId, attempt: u32, reason: String },
@@ -375,6 +376,9 @@ impl EventLoop {
                 coordinator.handle_assign_failed(run, attempt, reason, time());
             }
             Completion::StatesRead(epoch, states) => coordinator.handle_states(epoch, &states, time()),
+            Completion::StateChecked { task, may_have_resources } => {
+                coordinator.handle_state_check(&task, may_have_resources, time());
+            }
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::CallerDisconnected(id) => coordinator.handle_caller_disconnected(id, time()),
             Completion::Reloaded(Ok(loaded), reply) => self.finish_reload(*loaded, reply),
@@ -556,6 +560,13 @@ impl EventLoop {
                     Some(Completion::StatesRead(epoch, super::states_read::read(service, tasks).await))
                 });
             }
+            Output::CheckState(spec) => {
+                let states = self.sources.existing_states();
+                self.spawn(async move {
+                    let may_have_resources = states.may_have_resources(&spec.name, &spec.working_dir).await;
+                    Some(Completion::StateChecked { task: spec.name.clone(), may_have_resources })
+                });
+            }
             Output::FailoverComplete { epoch, since, tasks, unfinished } => {
                 self.publisher.start_term(epoch, &self.peer);
                 self.files.check(&self.coordinator, true);
@@ -583,6 +594,7 @@ impl EventLoop {
             }
             Output::MemberEvent(change) => self.publisher.events.add(ClusterEvent::Member(change), clock::wall()),
             Output::Refresh(queries, requested_at) => self.sources.refresh(queries, requested_at),
+            Output::StopAwaiting(queries) => self.sources.stop_awaiting(queries),
             Output::ExpectNames(expected) => self.sources.expect(expected),
             Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),
             Output::AddWatches(queries) => {

@@ -119,11 +119,15 @@ impl Sources {
     }
 
     fn resources(&self) -> Arc<dyn Resources> {
-        Arc::new(ExistingStates {
+        Arc::new(self.existing_states())
+    }
+
+    pub(super) fn existing_states(&self) -> ExistingStates {
+        ExistingStates {
             new_queries: self.new_queries.clone(),
             runner: self.runner.clone(),
             consul: self.registry.consul_client(),
-        })
+        }
     }
 
     /// Adds and removes status reports so that there is one per watched source.
@@ -144,6 +148,15 @@ impl Sources {
         for (query, last_observed) in expected {
             if let Ok(source) = self.registry.get(&query.source()) {
                 source.set_baseline(&query, last_observed);
+            }
+        }
+    }
+
+    /// See [`quorate_source::Source::stop_awaiting`].
+    pub(super) fn stop_awaiting(&self, queries: BTreeSet<Query>) {
+        for (id, queries) in by_source(queries) {
+            if let Ok(source) = self.registry.get(&id) {
+                source.stop_awaiting(&queries);
             }
         }
     }

@@ -79,7 +79,7 @@ impl NextBody {
     /// Returns this step as advice, for a cause that is not among the obstacles of a response.
     pub fn advice(&self) -> AdviceBody {
         let step = |command| match self.cause.as_ref().and_then(OpenEnum::known) {
-            Some(ObstacleKind::Guard | ObstacleKind::Window) => {
+            Some(ObstacleKind::Guard | ObstacleKind::OnlyKept | ObstacleKind::Window) => {
                 StepBody::new(StepEffect::Override, "To override it", command)
             }
             _ => StepBody::new(StepEffect::Resolve, "To continue", command),

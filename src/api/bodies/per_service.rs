@@ -1,4 +1,4 @@
-//! The services of a task with `per_service` that are in trouble.
+//! The services of a task that are in trouble.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,11 @@ use serde::{Deserialize, Serialize};
 pub struct PerServiceBody {
     /// The reason for each name that the command reported in its last successful run. Reasons need the operate role.
     pub failed: BTreeMap<String, String>,
-    /// The services whose failing instances the task keeps, because fewer than half of their instances pass.
+    /// The services whose failing instances the task keeps, because too few of their instances pass.
     pub kept_failing: Vec<String>,
+    /// Whether the task keeps them by default, and not because of `per_service`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept_by_default: bool,
 }
 
 impl PerServiceBody {
@@ -20,6 +23,7 @@ impl PerServiceBody {
         Self {
             failed: task.service_failures.as_ref().map_or_default(|failures| failures.reasons.clone()),
             kept_failing: task.services_with_kept_failing.clone(),
+            kept_by_default: !task.per_service && !task.services_with_kept_failing.is_empty(),
         }
     }
 
@@ -39,13 +43,14 @@ impl PerServiceBody {
 
     /// Returns the warning about kept instances, if there are any.
     pub fn kept_warning(&self) -> Option<String> {
-        (!self.kept_failing.is_empty()).then(|| {
-            format!(
-                "it keeps the failing instances of {}, because fewer than half pass their checks. They leave five \
-                 minutes after one passes, or when they are deregistered",
-                self.kept_failing.join(", ")
-            )
-        })
+        let reason = if self.kept_by_default {
+            "none passes its checks. They leave when one passes. To remove them now, deregister them or set \
+             `min_instances = 0`"
+        } else {
+            "fewer than half pass their checks. They leave five minutes after one passes, or when they are deregistered"
+        };
+        (!self.kept_failing.is_empty())
+            .then(|| format!("it keeps the failing instances of {}, because {reason}", self.kept_failing.join(", ")))
     }
 
     /// Returns [`Self::failure_lines`] and [`Self::kept_warning`].

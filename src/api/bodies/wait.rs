@@ -39,7 +39,7 @@ pub struct AwaitedTask {
     pub text: String,
     /// The task's obstacles, unless it is done.
     pub obstacles: Vec<ObstacleBody>,
-    /// With `per_service`: the services that failed, or whose failing instances the task keeps.
+    /// The services whose failing instances the task keeps, and with `per_service` those that failed.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
     /// What happens next, unless the task is done.
@@ -73,7 +73,7 @@ pub struct InstanceTask {
     pub has: String,
     /// Whether the source of the task lists it.
     pub listed: bool,
-    /// With `explain`: whether the task keeps it although it is failing, because of `per_service`.
+    /// With `explain`: whether the task keeps it although it is failing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept: bool,
     /// The task's obstacles, unless it matches its source.

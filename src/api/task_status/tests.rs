@@ -135,6 +135,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         killed_listeners: Vec::new(),
         service_failures: None,
         services_with_kept_failing: Vec::new(),
+        per_service: false,
         applied_instances: None,
         discovered_instances: None,
     }

@@ -27,7 +27,7 @@ use super::{logs, warnings};
 pub(in super::super) struct RunArgs {
     #[command(flatten)]
     force: Force,
-    /// Apply the loss of instances for which the task's guard trips. Review it first with `task inspect`
+    /// Apply the loss for which the task's guard trips, and end a wait for entries that Consul lost. Review it first with `task inspect`
     #[arg(long)]
     override_guard: bool,
     #[command(flatten)]

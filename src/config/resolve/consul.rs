@@ -53,6 +53,7 @@ pub(super) fn consul(
     let uses_tls = raw_tls
         .and_then(|tls| tls.enabled.as_ref())
         .map_or_else(|| raw_tls.is_some_and(has_tls_settings) || is_tls_implied, |enabled| enabled.value);
+    let raw_registration = raw.service_registration.as_ref().map(|block| &block.value);
     Settings {
         address,
         token: token(raw, config_context, problems),
@@ -65,7 +66,8 @@ pub(super) fn consul(
         transport: transport(raw.transport.as_ref().map(|it| &it.value)),
         watch_connections: raw.watch_connections.as_ref().map(|it| usize::try_from(it.value).unwrap_or(usize::MAX)),
         require_acl_check: raw.require_acl_check.as_ref().is_some_and(|it| it.value),
-        registration: registration(raw.service_registration.as_ref().map(|it| &it.value), problems),
+        registration: registration(raw_registration, problems),
+        own_service: service_name(raw_registration),
     }
 }
 
@@ -150,9 +152,13 @@ fn transport(raw: Option<&RawTransport>) -> Transport {
     }
 }
 
+fn service_name(raw: Option<&RawRegistration>) -> String {
+    let name = raw.and_then(|raw| raw.service_name.as_ref());
+    name.map_or_else(|| Registration::default().service_name, |name| name.value.clone())
+}
+
 fn registration(raw: Option<&RawRegistration>, problems: &mut Diagnostics) -> Option<Registration> {
-    let default = Registration::default();
-    let Some(raw) = raw else { return Some(default) };
+    let Some(raw) = raw else { return Some(Registration::default()) };
     let check = raw.default_check.as_ref().map(|check| &check.value);
     let address = check.and_then(|check| check.address.as_ref());
     let has_scheme = |text: &str| text.is_empty() || text.starts_with("http://") || text.starts_with("https://");
@@ -162,7 +168,7 @@ fn registration(raw: Option<&RawRegistration>, problems: &mut Diagnostics) -> Op
         problems.add(Diagnostic::error(message).at(&address.span, "no scheme").help(help));
     }
     raw.enabled.as_ref().is_none_or(|enabled| enabled.value).then(|| Registration {
-        service_name: raw.service_name.as_ref().map_or(default.service_name, |name| name.value.clone()),
+        service_name: service_name(Some(raw)),
         address: text(raw.address.as_ref()),
         namespace: text(raw.namespace.as_ref()),
         default_check: check.and_then(|check| check.enabled.as_ref()).is_none_or(|enabled| enabled.value),

@@ -123,7 +123,8 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Diagnosti
     }
     let has_services = queries.iter().any(Query::lists_instances);
     let keys = [
-        ("min_instances", task.min_instances.as_ref().map(|it| &it.key)),
+        // Zero also turns off the guard for keys and catalog services.
+        ("min_instances", task.min_instances.as_ref().filter(|it| it.value > 0).map(|it| &it.key)),
         ("max_change_percent", percent.map(|it| &it.key)),
     ];
     for (name, key) in keys.into_iter().filter_map(|(name, key)| key.map(|key| (name, key))).filter(|_| !has_services) {

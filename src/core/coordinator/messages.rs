@@ -433,6 +433,8 @@ pub enum Output {
     Recover(Epoch),
     /// Read the Terraform state of these tasks, then call `handle_states`.
     ReadStates(Epoch, BTreeSet<TaskName>),
+    /// Find out whether this module task may have a Terraform state with resources, then call `handle_state_check`.
+    CheckState(Arc<TaskSpec>),
     /// Failover is complete, and tasks start under this epoch. `since` is when the lease started, and `unfinished`
     /// counts the runs that may still be running.
     FailoverComplete { epoch: Epoch, since: Duration, tasks: usize, unfinished: usize },
@@ -449,6 +451,8 @@ pub enum Output {
     /// Compare the next results of these queries with these service, node and key names instead of with any earlier
     /// result.
     ExpectNames(BTreeMap<Query, SeenNames>),
+    /// End the wait of these queries for the entries that their source lost, and report the current result of each.
+    StopAwaiting(BTreeSet<Query>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
     /// Also watch these queries, whose tasks have changed. Some may be watched already.

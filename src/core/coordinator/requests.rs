@@ -13,6 +13,8 @@ pub(super) mod pausing;
 pub(super) mod removals;
 pub(super) mod speculation;
 
+use tracing::info;
+
 use self::callers::{RequestProgress, rejected_revision, start_one_off, store_request};
 use self::context::Context;
 use super::definitions::commits;
@@ -21,7 +23,7 @@ use super::runs::{applied, plans};
 use super::state::State;
 use super::state::pending_requests::OneOffPurpose;
 use super::workspaces::{renames, state_pushes};
-use super::{ChangeError, ChangeResponse, Plan, Request, RunMode};
+use super::{ChangeError, ChangeResponse, Output, Plan, Request, RunMode};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
@@ -51,12 +53,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Create { caller, spec, run } => create(*spec, run, caller, cx),
         Request::Delete { caller, task } => cx.delete(&task, &caller).map(done),
         Request::SetEnabled { caller, task, enabled, run } => set_enabled(task, enabled, run, caller, cx),
-        Request::OverrideGuard { caller, task } => {
-            let ticket = request_override(&task, &caller, cx)?;
-            let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
-            retry_rejected(&task, cx);
-            Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
-        }
+        Request::OverrideGuard { caller, task } => override_guard(task, &caller, cx),
         Request::Run { caller, task } => {
             let ticket = request_run(&task, &caller, cx)?;
             retry_rejected(&task, cx);
@@ -84,7 +81,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             let decided_plan = cx.decide_plan(&task, plan, approved, &caller)?;
             Ok(Changed(ChangeResponse::PlanDecided(
                 decided_plan,
-                if approved { Some(request_override(&task, &caller, cx)?) } else { None },
+                if approved { Some(request_approved(&task, &caller, cx)?) } else { None },
             )))
         }
         Request::Drain { caller, member, drained } => cx.drain(&member, drained, &caller).map(done),
@@ -252,10 +249,28 @@ fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
     }
 }
 
-/// Requests a run that overrides a tripped guard, and persists the request. Returns its ticket.
-fn request_override(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
-    cx.task(task)?;
-    let ticket = cx.state.tasks.requests().override_guard(task, Some(caller.to_stored()), cx.state.time.moment())?;
+/// Serves `-override-guard`. If a source withholds a response for lost entries, the request first waits for that response, so
+/// that it covers the loss.
+fn override_guard(task: TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+    let waiting = cx.state.tasks.inputs().end_waits(&task);
+    if !waiting.is_empty() {
+        info!(task = task.as_str(), by = caller.to_stored(), "ending the wait for the entries that Consul lost");
+        cx.state.emit(Output::StopAwaiting(waiting));
+    }
+    if cx.state.tasks.view().expects_response(&task) {
+        return Ok(RequestProgress::Busy(task));
+    }
+    let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
+    cx.task(&task)?;
+    let ticket = cx.state.tasks.requests().override_guard(&task, Some(caller.to_stored()), cx.state.time.moment())?;
+    store_request(&task, ticket, caller, cx);
+    retry_rejected(&task, cx);
+    Ok(RequestProgress::Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
+}
+
+/// Requests the run of an approved plan, and persists the request. Returns its ticket.
+fn request_approved(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<u64, ChangeError> {
+    let ticket = cx.state.tasks.requests().apply_approved(task, Some(caller.to_stored()), cx.state.time.moment())?;
     store_request(task, ticket, caller, cx);
     Ok(ticket)
 }

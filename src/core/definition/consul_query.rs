@@ -48,12 +48,12 @@ pub struct ServiceQuery {
     pub datacenter: String,
     /// Defaults to the token's namespace if empty.
     pub namespace: String,
-    /// Optional Consul filter expression. Only passing instances are requested unless it contains `Checks.Status`.
+    /// Optional Consul filter expression. Only passing instances are selected unless it contains `Checks.Status`.
     pub filter: String,
     /// Whether each instance gets its weight as `meta.weight`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub weights: bool,
-    /// See [`Query::includes_failing`].
+    /// Whether the task has `per_service`. Part of stored queries, but sources always return failing instances.
     #[serde(default, skip_serializing_if = "is_default")]
     pub includes_failing: bool,
 }
@@ -72,7 +72,7 @@ pub struct RegexpQuery {
     /// Whether each instance gets its weight as `meta.weight`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub weights: bool,
-    /// See [`Query::includes_failing`].
+    /// Whether the task has `per_service`. Part of stored queries, but sources always return failing instances.
     #[serde(default, skip_serializing_if = "is_default")]
     pub includes_failing: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! Results are complete and sorted, so the same source state always yields equal data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -45,10 +45,10 @@ impl Data {
 pub struct ResponseInfo {
     /// Whether the change may have happened during a failure, a fall of the index or a change of the source's settings.
     pub follows_gap: bool,
-    /// If the result is empty, the [hashed names](super::hashed_name) of the instances that fail their health checks.
-    pub failing: BTreeSet<u64>,
     /// Consul's index for the query, or 0 if there is none.
     pub index: u64,
+    /// The name under which this agent registers in Consul, even if its registration is disabled. Empty for an inventory.
+    pub own_service: String,
 }
 
 /// A service instance as it appears in `terraform.tfvars` (as in CTS, without `cts_user_defined_meta`).
@@ -87,18 +87,16 @@ pub struct Instance {
     /// Hash of Consul's full response for this instance, including checks and weights, because CTS also runs a task for
     /// changes that do not appear in the variables. 0 for an inventory.
     pub revision: u64,
+    /// Whether only its health keeps the query from selecting the instance. It then has its passing weight and no
+    /// revision. An instance in maintenance was taken out on purpose, so it is never failing.
+    #[serde(skip)]
+    pub is_failing: bool,
 }
 
 impl Instance {
     /// Hashes the attributes that runs receive.
     pub(crate) fn digest(&self) -> u64 {
         super::fingerprint::digest(&self.attributes(&BTreeMap::new()).map(|(_, value)| value))
-    }
-
-    /// Whether a check of the instance is not passing. An instance in maintenance was taken out on purpose, so it is not
-    /// failing.
-    pub fn is_failing(&self) -> bool {
-        !matches!(self.status.as_str(), "passing" | "maintenance")
     }
 
     /// Whether the instance may come from a Kubernetes inventory, which sets `port_name` on all of its instances.

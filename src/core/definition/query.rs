@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Limit;
-use super::consul_query::{ConsulQuery, RegexpQuery, ServiceQuery};
+use super::consul_query::ConsulQuery;
 use crate::extensible::is_default;
 
 /// An external system that serves queries. Each agent configures it separately.
@@ -119,17 +119,13 @@ impl Query {
         }
     }
 
-    /// Whether the source also returns the instances that are not passing. The leader sets them aside, and uses them only
-    /// to decide which ones a task with `per_service` keeps.
-    pub fn includes_failing(&self) -> bool {
-        match self {
-            Self::Inventory(InventoryQuery { includes_failing, .. })
-            | Self::Consul(
-                ConsulQuery::Service(ServiceQuery { includes_failing, .. })
-                | ConsulQuery::Services(RegexpQuery { includes_failing, .. }),
-            ) => *includes_failing,
-            Self::Consul(ConsulQuery::Catalog(_) | ConsulQuery::Kv(_)) => false,
-        }
+    /// Whether the query selects instances by a regexp on their service's name.
+    pub(crate) fn is_regexp(&self) -> bool {
+        matches!(
+            self,
+            Self::Inventory(InventoryQuery { services: Selector::Regexp(_), .. })
+                | Self::Consul(ConsulQuery::Services(_))
+        )
     }
 
     /// Whether the query returns a list of instances.
@@ -159,6 +155,8 @@ pub struct QueryFault {
     pub message: String,
     /// Whether the source responded but may have withheld data. `task accept-hidden` accepts such a response.
     pub may_be_filtered: bool,
+    /// Whether the response is withheld until the entries return that it lost when Consul's index fell.
+    pub has_lost_entries: bool,
     /// The limit that the agent hit, if that is the cause.
     pub limit: Option<Limit>,
 }
@@ -167,7 +165,7 @@ impl QueryFault {
     /// Creates a fault for a source that returned no usable response.
     pub fn new(error: impl fmt::Display) -> Self {
         let message = error.to_string();
-        Self { limit: Limit::of_system_error(&message), message, may_be_filtered: false }
+        Self { limit: Limit::of_system_error(&message), message, may_be_filtered: false, has_lost_entries: false }
     }
 
     /// Returns this fault with a prefix before its message.
@@ -194,7 +192,7 @@ pub struct InventoryQuery {
     pub services: Selector,
     /// A Consul filter expression that the agent evaluates on each instance. Empty means no filter.
     pub filter: String,
-    /// See [`Query::includes_failing`].
+    /// Whether the task has `per_service`. Part of stored queries, but sources always return failing instances.
     pub includes_failing: bool,
 }
 

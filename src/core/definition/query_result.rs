@@ -14,9 +14,9 @@ pub(crate) struct QueryResult {
     pub(crate) hashes: Vec<(u64, u64)>,
     /// A hash of the data that can trigger a condition. Excludes health check output and catalog tags.
     pub(crate) digest: u64,
-    /// The instances that fail their health checks, if the query [includes them](super::Query::includes_failing). They are
-    /// not part of `data`.
-    pub(crate) failing: Vec<Instance>,
+    /// The [failing](Instance::is_failing) instances, which are not part of `data`. Each has its hashed name, and is in the
+    /// form that it had while it passed.
+    pub(crate) failing: Vec<(u64, Instance)>,
 }
 
 impl QueryResult {
@@ -43,6 +43,11 @@ impl QueryResult {
             Data::Kv(pairs) => digest(pairs),
         };
         Self { data, hashes, digest, failing: Vec::new() }
+    }
+
+    /// Returns the instances in `data`, each with its hashed name.
+    pub(crate) fn named_instances(&self) -> impl Iterator<Item = (u64, &Instance)> {
+        self.hashes.iter().map(|(name, _)| *name).zip(self.data.instances())
     }
 }
 

@@ -79,7 +79,7 @@ pub struct RunOptions {
     #[serde(skip_serializing_if = "is_false")]
     pub keeps_instances: bool,
     /// Whether a broken check or a failed apply of one service leaves the task's other services alone. The task's
-    /// instance queries then [include failing instances](super::Query::includes_failing).
+    /// instance queries then have `includes_failing`.
     #[serde(skip_serializing_if = "is_false")]
     pub per_service: bool,
 }

@@ -13,6 +13,7 @@ pub use super::drift::Drift;
 pub use super::inherited::{GlobalDefault, InheritedDefaults};
 pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, ReviewSettings};
+use super::run_data::{InputData, input_blocks};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{Inherit, Limits, REDACTED, RunAs, RunEnv, RunOptions};
 use crate::definition::{InventoryQuery, Query, SourceId};
@@ -101,7 +102,7 @@ impl TaskSpec {
     /// Whether a condition trigger can be skipped if the run's inputs are unchanged. A task that does not receive the
     /// data it watches reads it directly, and is never skipped.
     pub fn skips_unchanged(&self) -> bool {
-        !self.run.applies_unchanged && super::run_data::input_blocks(self).iter().all(|part| part.rendered)
+        !self.run.applies_unchanged && input_blocks(self).iter().all(|part| part.rendered)
     }
 
     /// Whether the task uses or watches the cluster membership.
@@ -142,11 +143,23 @@ impl TaskSpec {
         }))
     }
 
+    /// Returns the distinct queries whose results the module or command receives.
+    pub(crate) fn input_queries(&self) -> Vec<Query> {
+        let blocks = input_blocks(self).into_iter().filter(|block| block.rendered);
+        let queries = blocks.flat_map(|block| match block.data {
+            InputData::Services(services) => services.queries(),
+            InputData::Catalog(catalog) => vec![catalog.clone().into()],
+            InputData::Kv(kv) => vec![kv.clone().into()],
+            InputData::Members | InputData::Outputs => Vec::new(),
+        });
+        queries.collect_set().into_iter().collect()
+    }
+
     /// Returns the queries for the `services` input, each with the `cts_user_defined_meta` for its instances.
     pub fn input_service_queries(&self) -> Vec<(Query, &BTreeMap<String, String>)> {
-        let blocks = super::run_data::input_blocks(self).into_iter().filter(|block| block.rendered);
+        let blocks = input_blocks(self).into_iter().filter(|block| block.rendered);
         let services = blocks.filter_map(|block| match block.data {
-            super::run_data::InputData::Services(services) => Some(services),
+            InputData::Services(services) => Some(services),
             _ => None,
         });
         services.flat_map(Services::queries_with_meta).collect()

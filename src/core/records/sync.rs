@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::extensible::{UnknownFields, is_default};
+use crate::task::default_guard::ByKind;
 use crate::task::report::RunResult;
 use crate::task::stale_runs::StaleRuns;
 use crate::task::sync::{StoredTime, SyncState, Warning};
@@ -49,6 +50,10 @@ pub struct SyncRecord {
     #[serde(skip_serializing_if = "is_default")]
     is_empty_on_purpose: bool,
     #[serde(skip_serializing_if = "is_default")]
+    has_no_keys_on_purpose: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    has_no_services_on_purpose: bool,
+    #[serde(skip_serializing_if = "is_default")]
     needs_address_check: bool,
     #[serde(flatten)]
     unknown: UnknownFields,
@@ -71,6 +76,8 @@ impl SyncRecord {
     pub fn from_history(history: &SavedHistory) -> Self {
         let sync = history.sync.clone();
         let desired = history.last_success.desired;
+        let ByKind([is_empty_on_purpose, has_no_keys_on_purpose, has_no_services_on_purpose]) =
+            sync.is_empty_on_purpose;
         Self {
             watched_data_hash: desired.and_then(|desired| desired.watched_data_hash).unwrap_or_default(),
             differs_since: sync.differs_since,
@@ -87,7 +94,9 @@ impl SyncRecord {
             stale: history.attempts.stale_runs.clone(),
             warning: sync.warning,
             forced_request: sync.forced_request,
-            is_empty_on_purpose: sync.is_empty_on_purpose,
+            is_empty_on_purpose,
+            has_no_keys_on_purpose,
+            has_no_services_on_purpose,
             needs_address_check: sync.needs_address_check,
             unknown: sync.unknown,
         }
@@ -123,7 +132,11 @@ impl SyncRecord {
             warn_timer_start: self.warn_timer_start,
             warning: self.warning,
             forced_request: self.forced_request,
-            is_empty_on_purpose: self.is_empty_on_purpose,
+            is_empty_on_purpose: ByKind([
+                self.is_empty_on_purpose,
+                self.has_no_keys_on_purpose,
+                self.has_no_services_on_purpose,
+            ]),
             needs_address_check: self.needs_address_check,
             unknown: self.unknown,
         };

@@ -5,8 +5,7 @@
 //! (`choice.rs`). This only affects the choice of inputs, so no task waits for another task's run to finish.
 //!
 //! Pools are tracked here even outside of a chain, because they need the same record of applied instances
-//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`), `guard_mode = "keep"` (`kept.rs`) or `per_service`
-//! (`failing.rs`).
+//! (`fallback.rs`). So are tasks with `changes` (`changes.rs`), `guard_mode = "keep"` (`kept.rs`) or `per_service`.
 //!
 //! # Invariant
 //!
@@ -33,7 +32,7 @@ use self::affected::ChoiceIndex;
 pub use self::changes::{ChangedInstance, InstanceChanges};
 pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
-use self::failing::FailingInstances;
+use self::failing::KeptListings;
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
 use self::fallback::{Fallbacks, inherited_instances};
 pub(crate) use self::kept::KeptInstances;
@@ -43,7 +42,7 @@ use super::instances::{IdSet, Instances};
 use super::progress::{
     self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, KeepHashes, ListedInstance, Provenance,
 };
-use crate::definition::{Data, FailedServices, Instance, Query, QueryResult, ServiceFailures, TaskSpec};
+use crate::definition::{Data, FailedServices, Instance, Query, QueryResult, ServiceFailures, TaskSpec, hashed_name};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
 use crate::rules::{Rule, Rules};
@@ -95,7 +94,7 @@ struct DependencyNode {
     /// When the inputs are chosen again for the changes of later tasks since `chosen_at`.
     collects_until: Option<Duration>,
     fallbacks: Fallbacks,
-    failing: FailingInstances,
+    failing: KeptListings,
     /// When the inputs must be chosen again, because one of the delays above expires.
     timer: Option<Duration>,
     outputs_changed: bool,
@@ -339,7 +338,7 @@ impl RolloutOrder {
         self.now = now;
         self.refresh_source_instances(results);
         let changed_pools = self.update_fallbacks(results, is_failing);
-        self.update_failing(results);
+        self.update_kept_listings(results);
         for task in self.outdated.clone() {
             let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
             if let Some(node) = new_node
@@ -455,7 +454,7 @@ impl RolloutOrder {
 
     /// Returns the hashed names of the instances in [`Self::last_applied`].
     pub(crate) fn last_applied_names(&self, task: &str) -> BTreeSet<u64> {
-        self.nodes.get(task).map_or_default(DependencyNode::last_applied_names)
+        self.last_applied(task).flat_map(|(_, instances)| instances).map(hashed_name).collect_set()
     }
 
     /// Returns the tasks that consume outputs.
@@ -663,29 +662,17 @@ impl DependencyNode {
 
     fn poll_timeout(&self) -> Option<Duration> {
         let choice = self.choice.as_ref().and_then(|it| it.expires_at);
-        [choice, self.collects_until, self.fallbacks.poll_timeout(), self.failing.poll_timeout()]
-            .into_iter()
-            .flatten()
-            .min()
+        [choice, self.collects_until, self.fallbacks.poll_timeout()].into_iter().flatten().min()
     }
 
-    /// Returns the instances that one of the task's queries lists. Failing ones that the task keeps count as listed.
+    /// Returns the instances in the response to one of the task's queries, or in its fallback. Failing ones that the task keeps count as listed.
     fn instances<'a>(
         &'a self,
         query: &Query,
         source_instances: &'a BTreeMap<Query, Instances>,
     ) -> Option<&'a Instances> {
         let with_kept = self.failing.listing(query).map(|listing| &listing.instances);
-        with_kept.or_else(|| self.response(query, source_instances))
-    }
-
-    /// Returns the instances in the response to one of the task's queries, or in its fallback.
-    fn response<'a>(
-        &'a self,
-        query: &Query,
-        source_instances: &'a BTreeMap<Query, Instances>,
-    ) -> Option<&'a Instances> {
-        source_instances.get(query).or_else(|| Some(&self.fallbacks.get(query)?.instances))
+        with_kept.or_else(|| source_instances.get(query)).or_else(|| Some(&self.fallbacks.get(query)?.instances))
     }
 
     /// Returns the instances that the task's queries list, or `None` if a response is missing.

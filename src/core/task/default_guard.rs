@@ -1,78 +1,215 @@
-//! The guard of a task without `min_instances` and `max_change_percent`: the task removes its last instances only if the
-//! leader saw them deregistered or put in maintenance.
+//! The guard that needs no configuration: a task removes its last instances, the last keys of its prefixes or its last
+//! catalog services only if the leader saw them go.
 //!
-//! An instance is *present* while a source lists it, or while the task has applied it and it fails its health checks. If
-//! no instance is present, and nothing interrupted the leader's view since one was, the task is empty on purpose. That
-//! decision is stored, so it outlasts the leader.
+//! An entry is *present* while a source lists it, or while the task [keeps](super::failing) it. If none of a kind is
+//! present, and nothing interrupted the leader's view since one was, that kind is empty on purpose. This decision is
+//! stored, so it outlasts the leader.
 
-use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
 
 use super::sources::Sources;
 use super::task_state::TaskState;
+use crate::definition::consul_query::{ConsulQuery, KvQuery};
 use crate::definition::spec::Guards;
-use crate::definition::{Query, hashed_name};
+use crate::definition::{Data, Query, QueryResult};
 
-/// What this leader has seen of a task's instances.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum InstanceView {
-    /// Instances may have left unnoticed: before the first response, during an outage or through an edit.
-    #[default]
-    Interrupted,
-    /// The leader has seen every change since an instance was present.
-    Continuous,
+/// The kinds of input that the guard protects, each with its own decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Instances,
+    Keys,
+    CatalogServices,
 }
 
-/// Updates the decision. Call it after every response, and after the task's baseline or queries change.
-pub(super) fn observe(task_state: &mut TaskState, sources: &Sources) {
-    let spec = &task_state.definition.spec;
-    let is_empty = |query: &Query| sources.latest_result(spec, query).map(|result| result.hashes.is_empty());
-    // What a pool last applied from a silent site is no listing, but it is not empty either.
-    if instance_queries(task_state).any(|query| sources.has_responded(query) && is_empty(query) == Some(false)) {
-        task_state.instance_view = InstanceView::Continuous;
-        task_state.history.sync_mut().is_empty_on_purpose = false;
-    } else if instance_queries(task_state).all(|query| is_empty(query) == Some(true)) {
-        if failing_count(task_state, sources) > 0 {
-            task_state.instance_view = InstanceView::Continuous;
-        } else if task_state.instance_view == InstanceView::Continuous {
-            task_state.history.sync_mut().is_empty_on_purpose = true;
+impl Kind {
+    const ALL: [Self; 3] = [Self::Instances, Self::Keys, Self::CatalogServices];
+
+    /// Returns `None` for a single key, whose absence is often a value in itself.
+    fn of(query: &Query) -> Option<Self> {
+        match query {
+            Query::Inventory(_) | Query::Consul(ConsulQuery::Service(_) | ConsulQuery::Services(_)) => {
+                Some(Self::Instances)
+            }
+            Query::Consul(ConsulQuery::Kv(KvQuery { recurse, .. })) => recurse.then_some(Self::Keys),
+            Query::Consul(ConsulQuery::Catalog(_)) => Some(Self::CatalogServices),
         }
+    }
+
+    fn queries(self, queries: &[Query]) -> impl Iterator<Item = &Query> {
+        queries.iter().filter(move |query| Self::of(query) == Some(self))
     }
 }
 
-/// Whether a run of this task without instances needs an override.
-pub(super) fn is_armed(task_state: &TaskState) -> bool {
-    let history = task_state.history.saved();
-    task_state.definition.spec.guards == Guards::default()
-        && instance_queries(task_state).next().is_some()
-        && history.last_success.baseline().is_some_and(|baseline| !baseline.is_empty())
-        && !history.sync.is_empty_on_purpose
+/// One flag for each [`Kind`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ByKind(pub(crate) [bool; 3]);
+
+impl Index<Kind> for ByKind {
+    type Output = bool;
+
+    fn index(&self, kind: Kind) -> &bool {
+        &self.0[kind as usize]
+    }
 }
 
-/// Explains why a task without instances waits.
-pub(super) fn describe(task_state: &TaskState, sources: &Sources) -> String {
-    let cause = match failing_count(task_state, sources) {
-        0 => {
-            "the leader did not see the last ones deregistered: check the source, and the task's service names and filter"
+impl IndexMut<Kind> for ByKind {
+    fn index_mut(&mut self, kind: Kind) -> &mut bool {
+        &mut self.0[kind as usize]
+    }
+}
+
+/// What this leader has seen of a task's inputs.
+#[derive(Debug, Default)]
+pub(super) struct InputView {
+    /// Whether the leader has seen every change since an entry was present. That is not so before the first response, or
+    /// after an outage or an edit.
+    is_continuous: ByKind,
+    state_check: StateCheck,
+}
+
+/// Whether the Terraform state of a module without a baseline may have resources.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum StateCheck {
+    #[default]
+    NotNeeded,
+    Requested,
+    MayHaveResources,
+    Empty,
+}
+
+impl InputView {
+    /// Records whether the leader saw what the latest response to a query lacks.
+    pub(super) fn set_continuous(&mut self, query: &Query, is_continuous: bool) {
+        if let Some(kind) = Kind::of(query) {
+            self.is_continuous[kind] = is_continuous;
         }
-        1 => "the last one fails its health checks",
-        _ => "the last ones fail their health checks",
+    }
+
+    /// Records an edit of the task's input queries.
+    pub(super) fn record_edit(&mut self, old: &[Query], new: &[Query]) {
+        for kind in Kind::ALL {
+            self.is_continuous[kind] &= kind.queries(old).eq(kind.queries(new));
+        }
+    }
+
+    pub(super) fn record_state_check(&mut self, may_have_resources: bool) {
+        self.state_check = if may_have_resources { StateCheck::MayHaveResources } else { StateCheck::Empty };
+    }
+
+    pub(super) fn is_checking_state(&self) -> bool {
+        self.state_check == StateCheck::Requested
+    }
+}
+
+/// Updates the decisions. Call it after every response, and after the task's baseline or queries change.
+pub(super) fn observe(task_state: &mut TaskState, sources: &Sources) {
+    for kind in Kind::ALL {
+        let is_present = |query: &Query| {
+            let is_kept = |(name, _): &(u64, _)| task_state.failing.names().contains(name);
+            // What a pool last applied from a silent site is no listing, but it is not empty either.
+            let response = sources.response(query);
+            response.is_some_and(|result| has_entries(query, result, sources) || result.failing.iter().any(is_kept))
+        };
+        let is_empty_on_purpose = if kind.queries(&task_state.definition.input_queries).any(is_present) {
+            task_state.input_view.is_continuous[kind] = true;
+            false
+        } else if kind != Kind::Instances && seen_count(task_state, kind, sources) == 0 {
+            // A leader of an earlier release would keep a stored decision after the entries have returned.
+            false
+        } else {
+            task_state.history.saved().sync.is_empty_on_purpose[kind]
+                || task_state.input_view.is_continuous[kind] && selects_nothing(task_state, kind, sources)
+        };
+        task_state.history.sync_mut().is_empty_on_purpose[kind] = is_empty_on_purpose;
+    }
+}
+
+/// Whether a task has input queries of this kind, and none of their responses has an entry that counts.
+pub(super) fn selects_nothing(task_state: &TaskState, kind: Kind, sources: &Sources) -> bool {
+    let definition = &task_state.definition;
+    let mut queries = kind.queries(&definition.input_queries).peekable();
+    queries.peek().is_some()
+        && queries.all(|query| {
+            sources.latest_result(&definition.spec, query).is_some_and(|result| !has_entries(query, result, sources))
+        })
+}
+
+fn has_entries(query: &Query, result: &QueryResult, sources: &Sources) -> bool {
+    match &*result.data {
+        Data::Services(instances) => instances.iter().any(|instance| sources.counts(query, &instance.name)),
+        Data::Catalog(services) => services.keys().any(|service| sources.counts(query, service)),
+        Data::Kv(pairs) => !pairs.is_empty(),
+    }
+}
+
+/// Counts the keys or services of this kind that were inputs of the task's latest attempt.
+pub(super) fn seen_count(task_state: &TaskState, kind: Kind, sources: &Sources) -> usize {
+    let definition = &task_state.definition;
+    let seen_names = task_state.history.attempts().latest.seen_names.iter();
+    let only_triggers = |query: &Query| {
+        definition.queries.len() > definition.input_queries.len()
+            && definition.queries.contains(query)
+            && !definition.input_queries.contains(query)
     };
-    format!("no instance is available, and {cause}")
+    seen_names
+        .filter(|(query, _)| Kind::of(query) == Some(kind) && !only_triggers(query))
+        .map(|(query, names)| names.keys.len() + names.services.iter().filter(|it| sources.counts(query, it)).count())
+        .sum()
 }
 
-/// Counts the failing instances that the task has applied or is applying.
-fn failing_count(task_state: &TaskState, sources: &Sources) -> usize {
-    let spec = &task_state.definition.spec;
-    let applied = task_state.applied();
-    let running = applied.running.and_then(|basis| basis.instances.as_ref());
-    let versions = [applied.success.baseline(), running];
-    let is_applied = |name: &u64| versions.iter().flatten().any(|instances| instances.contains(name));
-    let responses = instance_queries(task_state).filter_map(|query| sources.response_info(query));
-    let results = instance_queries(task_state).filter_map(|query| sources.latest_result(spec, query));
-    let set_aside = results.flat_map(|result| &result.failing).map(hashed_name);
-    responses.flat_map(|info| &info.failing).copied().chain(set_aside).filter(is_applied).collect::<BTreeSet<_>>().len()
+/// Whether the task had instances, and its sources lost the last ones without the leader seeing that.
+pub(super) fn has_lost_instances(task_state: &TaskState, sources: &Sources) -> bool {
+    let history = task_state.history.saved();
+    // The baseline also has the instances that do not count.
+    let had_only_others = || {
+        let mut seen_names = history.attempts.latest.seen_names.iter();
+        seen_names.any(|(query, names)| query.lists_instances() && !names.services.is_empty())
+            && seen_count(task_state, Kind::Instances, sources) == 0
+    };
+    task_state.definition.spec.guards == Guards::default()
+        && history.last_success.baseline().is_some_and(|baseline| !baseline.is_empty())
+        && !history.sync.is_empty_on_purpose[Kind::Instances]
+        && selects_nothing(task_state, Kind::Instances, sources)
+        && !had_only_others()
 }
 
-fn instance_queries(task_state: &TaskState) -> impl Iterator<Item = &Query> {
-    task_state.definition.queries.iter().filter(|query| query.lists_instances())
+/// Returns each kind of keys or catalog services whose last entries vanished unseen, with how many the task had.
+pub(super) fn lost_entries(task_state: &TaskState, sources: &Sources) -> Vec<(Kind, usize)> {
+    let is_unseen = |kind: &Kind| {
+        task_state.definition.spec.guards.min_instances != Some(0)
+            && !task_state.history.saved().sync.is_empty_on_purpose[*kind]
+            && selects_nothing(task_state, *kind, sources)
+    };
+    let kinds = [Kind::Keys, Kind::CatalogServices].into_iter().filter(is_unseen);
+    kinds.map(|kind| (kind, seen_count(task_state, kind, sources))).filter(|(_, count)| *count > 0).collect()
+}
+
+/// Lets the task remove the keys and catalog services that are missing now.
+pub(super) fn accept_lost_entries(task_state: &mut TaskState, sources: &Sources) {
+    for (kind, _) in lost_entries(task_state, sources) {
+        task_state.history.sync_mut().is_empty_on_purpose[kind] = true;
+    }
+}
+
+/// Whether a module's run may destroy resources for failing instances, which it cannot keep without a baseline.
+pub(super) fn may_remove_unknown(task_state: &TaskState, sources: &Sources) -> bool {
+    let definition = &task_state.definition;
+    let has_failing = |query: &Query| sources.response(query).is_some_and(|result| !result.failing.is_empty());
+    definition.spec.module().is_some()
+        && definition.spec.guards == Guards::default()
+        && task_state.history.saved().last_success.baseline().is_none()
+        && task_state.input_view.state_check != StateCheck::Empty
+        && task_state.failing.names().is_empty()
+        && !task_state.is_speculative()
+        && definition.input_queries.iter().any(has_failing)
+        && selects_nothing(task_state, Kind::Instances, sources)
+}
+
+/// Returns whether the driver must now find out if the task's state may have resources.
+pub(super) fn starts_state_check(task_state: &mut TaskState, sources: &Sources) -> bool {
+    let is_due = task_state.input_view.state_check == StateCheck::NotNeeded && may_remove_unknown(task_state, sources);
+    if is_due {
+        task_state.input_view.state_check = StateCheck::Requested;
+    }
+    is_due
 }

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::collections::{Collect as _, Sort as _};
 
 use crate::access::{Role, ScopedRoles};
-use crate::definition::consul_query::ConsulQuery;
-use crate::definition::{Instance, Presence, Query, Selector, hashed_name};
+use crate::definition::{Instance, Presence, Query, hashed_name};
 use crate::ids::TaskName;
 use crate::rollout::wait::{Hint, InstanceLocation, InstanceName, PASSING};
 use crate::task::input_changes::endpoint;
@@ -249,7 +248,7 @@ fn explain_match<'a>(
             location: InstanceLocation { task: task.known.task.clone(), presence, is_listed },
             is_settled: task.known.has_all_results && presence == expected && is_listed == is_wanted,
             is_kept,
-            excluding_filter: found.and_then(|found| found.excluding_filter.as_deref()),
+            excluding_filter: if is_kept { None } else { found.and_then(|found| found.excluding_filter.as_deref()) },
             is_elsewhere: is_absent && found_anywhere.is_some(),
             added: runs.added,
             removed: runs.removed,
@@ -277,11 +276,7 @@ impl<'a> TaskEvidence<'a> {
 impl TaskInstances {
     /// Whether the task names this service, or has instances of it. Only a source evaluates a regexp.
     fn watches(&self, service: &str) -> bool {
-        let names_service = |query: &Query| match query {
-            Query::Consul(ConsulQuery::Services(_)) => false,
-            Query::Inventory(inventory) if matches!(inventory.services, Selector::Regexp(_)) => false,
-            _ => query.may_list(service),
-        };
+        let names_service = |query: &Query| !query.is_regexp() && query.may_list(service);
         self.queries.iter().any(names_service) || self.services.iter().any(|name| name == service)
     }
 }

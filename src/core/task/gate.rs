@@ -91,7 +91,13 @@ impl<'g> Gate<'g> {
         }
         obstacles.extend(self.sources.missing_input(task_state));
         obstacles.extend(self.sources.failing_query(task_state));
-        obstacles.extend(guards::obstacle(task_state, self.sources));
+        if task_state.input_view.is_checking_state() {
+            obstacles.push(ObstacleKind::NoInputs.self_clearing("checking whether the task has a Terraform state"));
+        } else {
+            obstacles.extend(
+                guards::obstacle(task_state, self.sources).or_else(|| guards::only_kept(task_state, self.sources)),
+            );
+        }
         obstacles.extend(task_state.conflicts.obstacle());
         obstacles.extend(self.rollout_obstacles(task_state, at));
         obstacles.extend(self.holds.obstacles(task));

@@ -6,12 +6,18 @@
 
 use std::collections::BTreeSet;
 
+use super::default_guard::Kind;
 use super::keep::Keeping;
 use super::sources::Sources;
 use super::task_state::{Moment, TaskState};
 use super::{AcceptedLoss, ClearsWhen, Obstacle, ObstacleKind, default_guard};
 use crate::definition::spec::Guards;
 use crate::definition::{TaskSpec, hashed_name};
+use crate::rollout::failing::KeepPolicy;
+
+const RESUMES: &str = "The task resumes when enough instances are back";
+const NO_BASELINE: &str = "all instances fail their health checks, and the task cannot keep them, because it does not \
+                           know which ones its Terraform state has";
 
 /// Returns the guard obstacle that blocks a task, unless an operator overrode the guard.
 pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
@@ -22,7 +28,8 @@ pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obst
         {
             violation(task_state, sources)
         }
-        AcceptedLoss::Instances(_) | AcceptedLoss::Everything => None,
+        AcceptedLoss::Instances(_) => lost_entries(task_state, sources),
+        AcceptedLoss::Everything => None,
     }
 }
 
@@ -35,10 +42,11 @@ pub(super) fn update_advice(task_state: &mut TaskState, sources: &Sources) {
     }
 }
 
-/// Starts a buffer period if a guard blocked the task at the last scheduling pass, and accepts its current inputs.
+/// Starts a buffer period if the task stopped keeping failing instances, or if a guard blocked it at the last scheduling pass
+/// and accepts its current inputs.
 pub(super) fn note_release(task_state: &mut TaskState, sources: &Sources, at: Moment) {
     let was_blocked = task_state.obstacles.iter().any(|it| it.kind == ObstacleKind::Guard);
-    if was_blocked && violation(task_state, sources).is_none() {
+    if task_state.failing.take_release() || was_blocked && violation(task_state, sources).is_none() {
         task_state.record_guard_release(at);
     }
 }
@@ -46,11 +54,63 @@ pub(super) fn note_release(task_state: &mut TaskState, sources: &Sources, at: Mo
 /// Returns why a task's guards reject its current inputs, whether or not a run is due. Guards are not evaluated while
 /// an input is missing.
 pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
+    match (instance_violation(task_state, sources), lost_entries(task_state, sources)) {
+        // One override covers both, so the text must describe both.
+        (Some(first), Some(second)) => {
+            let alerts_when_overdue = first.alerts_when_overdue || first.command().is_none();
+            Some(Obstacle { text: format!("{}. {}", first.text, second.text), alerts_when_overdue, ..second })
+        }
+        (first, second) => first.or(second),
+    }
+}
+
+/// Returns the obstacle of a task that has only kept instances. It blocks no run.
+pub(super) fn only_kept(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
+    let count = task_state.failing.names().len();
+    let has_only_kept = count > 0
+        && KeepPolicy::of(&task_state.definition.spec) == KeepPolicy::WhileNonePasses
+        && default_guard::selects_nothing(task_state, Kind::Instances, sources)
+        && !sources.order.retains_for_later(task_state.name());
+    has_only_kept.then(|| {
+        let cause = if count == 1 { "one fails its" } else { "ones fail their" };
+        let text = format!("no instance is available, and the last {cause} health checks. {RESUMES}");
+        Obstacle { kind: ObstacleKind::OnlyKept, ..overridable(task_state, &text, &override_effect(task_state, count)) }
+    })
+}
+
+/// Returns the guard for the keys or catalog services that vanished unseen.
+fn lost_entries(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
+    let describe = |(kind, count): (Kind, usize)| {
+        let noun = if kind == Kind::Keys { "key" } else { "catalog service" };
+        (format!("no {noun}"), format!("{count} missing {noun}{}", if count == 1 { "" } else { "s" }))
+    };
+    let (empty, lost): (Vec<_>, Vec<_>) =
+        default_guard::lost_entries(task_state, sources).into_iter().map(describe).unzip();
+    (!lost.is_empty() && sources.missing_input(task_state).is_none()).then(|| {
+        let text = format!(
+            "Consul has {} for the task, and the leader did not see the last ones removed: check Consul, and the task's \
+             paths and patterns. The task resumes when one is back",
+            empty.join(" and ")
+        );
+        overridable(task_state, &text, &format!("removes {}", lost.join(" and ")))
+    })
+}
+
+/// Returns the part of [`violation`] that concerns instances.
+pub(super) fn instance_violation(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
     let spec = &task_state.definition.spec;
-    let is_default = default_guard::is_armed(task_state);
-    let may_trip = if is_default { sources.may_be_empty(task_state) } else { spec.guards != Guards::default() };
+    let is_unknown = default_guard::may_remove_unknown(task_state, sources);
+    let has_lost_instances = default_guard::has_lost_instances(task_state, sources);
+    let may_trip = is_unknown || has_lost_instances || spec.guards != Guards::default();
     if !may_trip || sources.missing_input(task_state).is_some() {
         return None;
+    }
+    if is_unknown {
+        return Some(overridable(
+            task_state,
+            &format!("{NO_BASELINE}. {RESUMES}"),
+            "runs the module without instances",
+        ));
     }
     let success = &task_state.history.saved().last_success;
     let expected = expected_instances(task_state, sources);
@@ -66,8 +126,10 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         let live_count = too_few_live(spec, success.baseline()?, replaced_count, it, sources)?;
         Some(format!("{}, not counting {} from stale sources", too_few(live_count, min), it.len() - live_count))
     };
-    let text = if is_default && expected.is_empty() {
-        default_guard::describe(task_state, sources)
+    let text = if has_lost_instances && sources.counted_inputs(task_state).all(|name| !expected.contains(&name)) {
+        "no instance is available, and the leader did not see the last ones deregistered: check the source, and the \
+         task's service names and filter"
+            .to_owned()
     } else if let Some(text) = shortage(&expected) {
         // An override would change nothing. A loss that waits for a schedule leaves the task in sync too, but needs one.
         if task_state.history.saved().sync.differs_since.is_none() && success.instances.as_ref() == Some(&expected) {
@@ -92,18 +154,38 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let applied = applied_names(task_state, sources);
     let consequence = consequence(task_state, expected.difference(&applied).count());
     let effect = override_effect(task_state, applied.difference(&expected).count());
+    let obstacle = overridable(task_state, &format!("{text}. {consequence}"), &effect);
+    Some(Obstacle { alerts_when_overdue: has_lost_instances, ..obstacle })
+}
+
+/// Creates a guard obstacle whose override has this effect. It often clears by itself, so it alerts only when overdue.
+fn overridable(task_state: &TaskState, text: &str, effect: &str) -> Obstacle {
     let task = task_state.name();
-    let text =
-        format!("{text}. {consequence}. An override {effect}, so review it first with `quorate task inspect {task}`");
-    let obstacle = ObstacleKind::Guard.cleared_by(format!("quorate task run -override-guard {task}"), text);
-    Some(Obstacle { alerts_when_overdue: is_default, ..obstacle })
+    let text = format!("{text}. An override {effect}, so review it first with `quorate task inspect {task}`");
+    Obstacle { alerts_when_overdue: true, ..ObstacleKind::Guard.cleared_by(override_command(task), text) }
+}
+
+pub(super) fn override_command(task: &str) -> String {
+    format!("quorate task run -override-guard {task}")
+}
+
+/// Lets the run with this ticket remove the instances that are missing now.
+pub(super) fn accept_lost_instances(task_state: &mut TaskState, ticket: u64, sources: &Sources) {
+    let remaining_instances = expected_instances(task_state, sources);
+    task_state.requests.guard_override = Some((ticket, AcceptedLoss::Instances(remaining_instances)));
 }
 
 /// Returns why a task's instances are too few for `-once`, which compares them with no baseline.
-pub(super) fn shortage_without_baseline(spec: &TaskSpec, sources: &Sources) -> Option<String> {
+pub(super) fn shortage_without_baseline(task_state: &TaskState, sources: &Sources) -> Option<String> {
+    let spec = task_state.next_spec();
     let count = sources.instances(spec).len();
     let min = min_instances(spec);
-    (count < min).then(|| format!("guard: {}. To apply that, add -override-guard", too_few(count, min)))
+    let text = if default_guard::may_remove_unknown(task_state, sources) {
+        NO_BASELINE.to_owned()
+    } else {
+        (count < min).then(|| too_few(count, min))?
+    };
+    Some(format!("guard: {text}. To apply that, add -override-guard"))
 }
 
 /// Returns the hashed names of the instances that count as present when a guard decides whether it needs an operator.
@@ -111,7 +193,7 @@ pub(super) fn shortage_without_baseline(spec: &TaskSpec, sources: &Sources) -> O
 /// These are the instances that the sources list, even if they still wait for an earlier task. A blocking guard also
 /// counts those that are retained for a later task, or a firewall could never admit replacements. Placeholders never
 /// count: a run with them would move the baseline, and so split one loss into several that pass the guard.
-pub(super) fn expected_instances(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+fn expected_instances(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
     let spec = &task_state.definition.spec;
     if sources.order.deferred(&spec.name).is_empty() {
         return sources.instances(spec);
@@ -125,9 +207,13 @@ pub(super) fn expected_instances(task_state: &TaskState, sources: &Sources) -> B
 }
 
 /// Returns how many previously applied instances an override removes. That includes the placeholders, which leave as soon as
-/// their replacements arrive.
-pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> usize {
-    applied_names(task_state, sources).difference(&without_placeholders(task_state, sources)).count()
+/// their replacements arrive. Returns `None` if no guard trips.
+pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> Option<usize> {
+    if task_state.has_only_kept() {
+        return Some(task_state.failing.names().len());
+    }
+    violation(task_state, sources)?;
+    Some(applied_names(task_state, sources).difference(&without_placeholders(task_state, sources)).count())
 }
 
 /// Returns the hashed names of the instances that a run gets, except those that stay only until their replacements arrive.
@@ -172,7 +258,7 @@ fn consequence(task_state: &TaskState, new_count: usize) -> String {
         1 => "1 new instance is waiting. ".to_owned(),
         count => format!("{count} new instances are waiting. "),
     };
-    format!("{waiting}{why_blocked}The task resumes when enough instances are back")
+    format!("{waiting}{why_blocked}{RESUMES}")
 }
 
 fn too_few(count: usize, min: usize) -> String {

@@ -87,7 +87,7 @@ impl Next {
         let Some((next, cause)) = next.and_then(|next| Some((next, next.cause?))) else { return own };
         if cause == obstacle.kind {
             next.clone()
-        } else if obstacle.kind == ObstacleKind::Guard && cause.has(Tag::BeforeOverride) {
+        } else if obstacle.kind.is_guard() && cause.has(Tag::BeforeOverride) {
             Self { text: format!("{}. Apart from that, {}", own.text, next.text), failure: None, ..next.clone() }
         } else if cause.has(Tag::RefusesRuns) && obstacle.kind.has(Tag::AsksForRun) {
             Self { at: None, command: None, ..own }
@@ -237,7 +237,7 @@ fn cause(task: &TaskState) -> Option<Obstacle> {
         let mut obstacles = task.visible_obstacles().into_iter();
         obstacles.find(|it| it.kind.has(Tag::BeforeOverride) && !lets_runs_pass(it.kind))
     };
-    let is_guarded = out_of_sync.reason.kind == ObstacleKind::Guard && lets_runs_pass(ObstacleKind::Guard);
+    let is_guarded = out_of_sync.reason.kind.is_guard() && lets_runs_pass(out_of_sync.reason.kind);
     let cause =
         of_runs.or_else(|| is_guarded.then(failure_behind_guard)?).unwrap_or_else(|| out_of_sync.reason.clone());
     let deeper_cause = match cause.kind {

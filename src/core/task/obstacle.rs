@@ -116,6 +116,9 @@ obstacles! {
     StaleRun = "stale-run", stops NONE, waiver None, Delay, [BeforeOverride, AsksForRun];
     /// Another task in the chain must add or remove an instance first. Runs still apply all other changes.
     Order = "order", stops NONE, waiver None, OutOfSync, [BeforeOverride, Partial];
+    /// A task without `per_service` has only failing instances, which it keeps. Operators see this as a guard, because the
+    /// same override removes them.
+    OnlyKept = "guard", stops NONE, waiver None, OutOfSync, [AsksForRun, Partial];
     /// The task was created or enabled without a run.
     NotRun = "not-run", stops NONE, waiver None, Intentional, [AsksForRun];
 }
@@ -193,6 +196,11 @@ impl ObstacleKind {
     /// Whether this obstacle also blocks the commands that other obstacles suggest.
     pub fn blocks_commands(self) -> bool {
         self.row().stops == ALL || self == Self::ClusterVersion
+    }
+
+    /// Whether `-override-guard` clears this obstacle by applying a loss.
+    pub fn is_guard(self) -> bool {
+        matches!(self, Self::Guard | Self::OnlyKept)
     }
 
     /// Whether the table gives this kind the tag.
@@ -325,7 +333,7 @@ impl fmt::Display for Obstacle {
     /// Formats one line that includes the obstacle's documented name and the command that clears it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A guard's text has the name only in its advice.
-        if self.kind == ObstacleKind::Guard || !self.text.contains(self.kind.name()) {
+        if self.kind.is_guard() || !self.text.contains(self.kind.name()) {
             write!(f, "{}: ", self.kind.name())?;
         }
         f.write_str(&self.full_text())?;

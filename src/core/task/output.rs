@@ -33,6 +33,8 @@ pub enum TaskOutput {
     Preempt(RunId),
     /// The secrets on which this task's latest run failed can be read again, so retry a revision that it rejected.
     SecretsReadable(TaskName),
+    /// Find out whether the Terraform state of this module task may have resources.
+    CheckState(Arc<TaskSpec>),
     /// The result of `reports` has changed.
     ReportsChanged,
     /// The stored history of this task has changed.

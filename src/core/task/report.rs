@@ -334,6 +334,8 @@ pub struct TaskReport {
     pub service_failures: Option<ServiceFailures>,
     /// The services whose failing instances the task keeps.
     pub services_with_kept_failing: Vec<String>,
+    /// Whether the task has `per_service`.
+    pub per_service: bool,
     /// The number of instances in the last successful apply, if that is known and the task uses instances.
     pub applied_instances: Option<usize>,
     /// The number of instances in the sources' latest responses, once all of them have responded.

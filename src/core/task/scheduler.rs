@@ -18,8 +18,8 @@ use super::sources::Sources;
 use super::task_state::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
 use super::{
-    Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, incremental,
-    skip,
+    Assigner, ExecutorOptions, Inputs, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger,
+    incremental, skip,
 };
 use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
@@ -213,12 +213,12 @@ impl Scheduler {
         &mut self,
         task_state: &mut TaskState,
         basis: AttemptBasis,
+        mut inputs: Inputs,
         executor: Option<MemberId>,
         sources: &Sources,
         at: Moment,
     ) -> Option<StartAttempt> {
         let epoch = self.lease?;
-        let mut inputs = sources.run_inputs(task_state.next_spec(), task_state.kept_instances());
         let mut one_off = task_state.one_off.take();
         let manual = one_off.as_mut().and_then(|one_off| one_off.manual.take());
         let spec = one_off.as_ref().map_or(&task_state.definition.spec, |one_off| &one_off.spec).clone();

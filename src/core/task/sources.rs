@@ -10,11 +10,15 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
-use super::default_guard::InstanceView;
 use super::report::RunResult;
 use super::task_states::TaskStates;
+use super::{failing, guards};
+use crate::definition::consul_query::ConsulQuery;
 use crate::definition::fingerprint::digest;
-use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, ResponseInfo, Site, TaskSpec};
+use crate::definition::{
+    Data, Fingerprint, Instance, Query, QueryFault, QueryResult, ResponseInfo, Site, TaskSpec, hashed_name,
+};
+use crate::rollout::failing::KeptByQuery;
 use crate::rollout::wait::{PASSING, Waits};
 use crate::rollout::{ChangedInputs, InstanceChanges, KeptInstances, RolloutOrder};
 use crate::task::task_state::TaskState;
@@ -32,15 +36,24 @@ pub(super) struct Sources {
     pub(super) waits: Waits,
     /// The latest response to each query.
     data: BTreeMap<Query, QueryResult>,
+    /// The responses with the failing instances that a task keeps, for each task that has all its responses.
+    with_kept: BTreeMap<TaskName, KeptResults>,
     /// What the source knows about each of those responses.
     response_infos: BTreeMap<Query, ResponseInfo>,
     /// The queries whose next response may lack hidden instances, because an operator accepted that.
     accepted_hidden: BTreeSet<Query>,
+    /// The queries whose wait for lost entries an override has ended, until their next response.
+    ended_waits: BTreeSet<Query>,
+    /// The name under which the agents register in Consul.
+    own_service: String,
     /// The queries that are currently failing, and why.
     faults: BTreeMap<Query, QueryFault>,
     /// The number of times that each task's inputs have changed.
     versions: BTreeMap<TaskName, u64>,
 }
+
+/// One task's results for the queries of which it keeps failing instances.
+pub(super) type KeptResults = BTreeMap<Query, QueryResult>;
 
 /// The effect of storing a new input value.
 pub(super) enum Update<T> {
@@ -66,7 +79,8 @@ impl Sources {
 
     /// Stores a complete response to a query.
     pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<QueryResult> {
-        let (data, failing) = separate_failing(query, data);
+        let (data, mut failing) = separate_failing(data);
+        failing.retain(|(_, instance)| self.counts(query, &instance.name));
         let cached = self.data.get(query);
         if cached.is_some_and(|cached| cached.data == data && cached.failing == failing) {
             return Update::Unchanged;
@@ -77,21 +91,44 @@ impl Sources {
         previous.map_or(Update::First, Update::Changed)
     }
 
-    /// Stores what the source knows about a response. Call it before [`Self::set_result`]. Returns the view that the tasks
-    /// have of the query's instances now, if the response changes it.
-    pub(super) fn set_response_info(&mut self, query: &Query, info: ResponseInfo) -> Option<InstanceView> {
-        let is_interrupted = query.lists_instances() && (info.follows_gap || !self.has_responded(query));
-        self.response_infos.insert(query.clone(), info);
-        if self.accepted_hidden.remove(query) {
-            Some(InstanceView::Continuous)
-        } else {
-            is_interrupted.then_some(InstanceView::Interrupted)
+    /// Stores what the source knows about a response. Call it before [`Self::set_result`]. Returns whether the leader saw
+    /// what the response lacks, if that no longer follows from the earlier responses.
+    pub(super) fn set_response_info(&mut self, query: &Query, info: ResponseInfo) -> Option<bool> {
+        let is_interrupted = info.follows_gap || !self.has_responded(query);
+        if let Query::Consul(_) = query {
+            self.own_service.clone_from(&info.own_service);
         }
+        self.response_infos.insert(query.clone(), info);
+        self.ended_waits.remove(query);
+        if self.accepted_hidden.remove(query) { Some(true) } else { is_interrupted.then_some(false) }
+    }
+
+    /// Sets the failing instances that a task keeps, or `None` while one of its responses is missing. Returns the previous
+    /// results, unless either decision is missing.
+    pub(super) fn set_kept(&mut self, task: &TaskName, kept: Option<&KeptByQuery>) -> Option<KeptResults> {
+        self.order.set_kept_failing(task, kept.unwrap_or(&KeptByQuery::new()));
+        let previous = self.with_kept.remove(task);
+        let merge = |(query, kept): (&Query, &Vec<Instance>)| {
+            let response = &self.data[query];
+            let old = previous.as_ref().and_then(|results| results.get(query)).unwrap_or(response);
+            let data = failing::with_kept(query, response.data.instances().iter(), kept, &old.data);
+            (query.clone(), QueryResult::new(data, Some(old)))
+        };
+        self.with_kept.insert(task.clone(), kept?.iter().map(merge).collect_map());
+        previous
     }
 
     /// Counts what the next responses to these queries lack as removed on purpose.
     pub(super) fn accept_hidden(&mut self, queries: &[Query]) {
-        self.accepted_hidden.extend(queries.iter().filter(|query| query.lists_instances()).cloned());
+        self.accepted_hidden.extend(queries.iter().cloned());
+    }
+
+    /// Returns those of these queries that wait for lost entries, and expects a response to each.
+    pub(super) fn end_waits(&mut self, queries: &[Query]) -> BTreeSet<Query> {
+        let is_waiting = |query: &&Query| self.faults.get(query).is_some_and(|fault| fault.has_lost_entries);
+        let waiting = queries.iter().filter(is_waiting).cloned().collect_set();
+        self.ended_waits.extend(waiting.iter().cloned());
+        waiting
     }
 
     /// Stores the failing queries. Returns both the previously and the currently failing ones.
@@ -99,6 +136,7 @@ impl Sources {
         if !self.faults.keys().eq(faults.keys()) {
             self.order.record_faults();
         }
+        self.ended_waits.retain(|query| faults.get(query).is_none_or(|fault| fault.has_lost_entries));
         let previous = std::mem::replace(&mut self.faults, faults);
         previous.into_keys().chain(self.faults.keys().cloned()).collect()
     }
@@ -135,6 +173,7 @@ impl Sources {
     /// Drops a removed task, also from its chain.
     pub(super) fn remove_task(&mut self, task: &TaskSpec) {
         self.versions.remove(&task.name);
+        self.with_kept.remove(&task.name);
         self.order.record_definition(task);
     }
 
@@ -143,6 +182,7 @@ impl Sources {
         self.data.retain(|query, _| queries.contains(query));
         self.response_infos.retain(|query, _| queries.contains(query));
         self.accepted_hidden.retain(|query| queries.contains(query));
+        self.ended_waits.retain(|query| queries.contains(query));
         self.waits.retain(queries);
     }
 
@@ -151,7 +191,9 @@ impl Sources {
         self.data.clear();
         self.order.invalidate_all();
         self.response_infos.clear();
+        self.with_kept.clear();
         self.accepted_hidden.clear();
+        self.ended_waits.clear();
         self.faults.clear();
         self.waits = Waits::default();
     }
@@ -164,8 +206,15 @@ impl Sources {
     }
 
     /// Returns the query result used by runs, guards and the sync check.
-    fn result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
-        self.latest_result(spec, query).map(|latest| self.order.result(&spec.name, query).unwrap_or(latest))
+    pub(super) fn result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
+        let latest = self.latest_result(spec, query)?;
+        let with_kept = || self.with_kept.get(&spec.name)?.get(query);
+        Some(self.order.result(&spec.name, query).or_else(with_kept).unwrap_or(latest))
+    }
+
+    /// Returns the source's latest response to this query.
+    pub(super) fn response(&self, query: &Query) -> Option<&QueryResult> {
+        self.data.get(query)
     }
 
     /// Returns the source's latest response, before chain ordering. For an unresponsive pool source, returns what the
@@ -179,15 +228,25 @@ impl Sources {
         self.response_infos.get(query)
     }
 
-    /// Whether none of the latest responses to a task's queries has an instance.
-    pub(super) fn may_be_empty(&self, task_state: &TaskState) -> bool {
-        let mut results = task_state.definition.queries.iter().filter_map(|query| self.data.get(query));
-        results.all(|result| result.hashes.is_empty())
+    /// Whether the response that ends a wait for lost entries has not arrived yet.
+    pub(super) fn expects_response(&self, task_state: &TaskState) -> bool {
+        task_state.definition.queries.iter().any(|query| self.ended_waits.contains(query))
     }
 
-    /// Whether the latest response to this query differs from `previous` in more than the output of health checks.
-    pub(super) fn alters_inputs(&self, query: &Query, previous: &QueryResult) -> bool {
-        self.data.get(query).is_none_or(|latest| latest.digest != previous.digest)
+    /// Whether a service in a query's result shows that the query still finds something. Consul and the agents register
+    /// themselves, so a regexp that matches them would never be empty.
+    pub(super) fn counts(&self, query: &Query, service: &str) -> bool {
+        !matches!(query, Query::Consul(ConsulQuery::Services(_) | ConsulQuery::Catalog(_)))
+            || service != "consul" && !service.eq_ignore_ascii_case(&self.own_service)
+    }
+
+    /// Returns the hashed names of the instances that a task's run would receive, and that [count](Self::counts).
+    pub(super) fn counted_inputs(&self, task_state: &TaskState) -> impl Iterator<Item = u64> {
+        task_state.definition.input_queries.iter().flat_map(move |query| {
+            let instances =
+                self.result(&task_state.definition.spec, query).into_iter().flat_map(QueryResult::named_instances);
+            instances.filter(move |(_, instance)| self.counts(query, &instance.name)).map(|(name, _)| name)
+        })
     }
 
     /// Whether the source has responded to this query since this agent became the leader.
@@ -316,7 +375,13 @@ impl Sources {
         let cause =
             fault.map(|(query, reason)| format!("no current data from {} for {query}: {reason}", query.source()));
         let text = stale_message.into_iter().chain(cause).reduce(|stale, cause| format!("{stale}: {cause}"))?;
-        Some(ObstacleKind::SourceFailing.self_clearing(text))
+        Some(match fault {
+            Some((_, fault)) if fault.has_lost_entries => Obstacle {
+                alerts_when_overdue: true,
+                ..ObstacleKind::SourceFailing.cleared_by(guards::override_command(task_state.name()), text)
+            },
+            _ => ObstacleKind::SourceFailing.self_clearing(text),
+        })
     }
 
     /// Returns why a task's missing response may never arrive.
@@ -351,13 +416,15 @@ impl Sources {
     }
 }
 
-/// Splits a response into the data for tasks and the failing instances, if the query includes those.
-fn separate_failing(query: &Query, data: &Arc<Data>) -> (Arc<Data>, Vec<Instance>) {
-    let instances = data.instances();
-    if !query.includes_failing() || instances.iter().all(|instance| instance.status == PASSING) {
+/// Splits a response into the data for tasks and the [`QueryResult::failing`] instances.
+fn separate_failing(data: &Arc<Data>) -> (Arc<Data>, Vec<(u64, Instance)>) {
+    let (failing, selected): (Vec<_>, Vec<_>) = data.instances().iter().partition(|instance| instance.is_failing);
+    if failing.is_empty() {
         return (Arc::clone(data), Vec::new());
     }
-    let passing: Vec<Instance> = instances.iter().filter(|instance| instance.status == PASSING).cloned().collect();
-    let failing = instances.iter().filter(|instance| instance.is_failing()).cloned().collect();
-    (Arc::new(Data::Services(passing.into())), failing)
+    let as_passing = |instance: &Instance| {
+        (hashed_name(instance), Instance { status: PASSING.to_owned(), is_failing: false, ..instance.clone() })
+    };
+    let selected = Data::Services(Arc::new(selected.into_iter().cloned().collect()));
+    (Arc::new(selected), failing.into_iter().map(as_passing).collect())
 }

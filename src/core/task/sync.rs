@@ -9,6 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::default_guard::ByKind;
 use super::{Obstacle, ObstacleKind, SyncDifference};
 use crate::extensible::UnknownFields;
 
@@ -48,8 +49,8 @@ pub struct SyncState {
     pub(crate) warning: Option<Warning>,
     /// The ticket of the latest request with `-force`, and the names of the obstacles that it bypasses.
     pub(crate) forced_request: Option<(u64, BTreeSet<String>)>,
-    /// Whether a leader saw the last instances leave on purpose, so that the default guard lets the task remove them.
-    pub(crate) is_empty_on_purpose: bool,
+    /// Whether a leader saw the last entries of each kind leave, so that the default guard lets the task remove them.
+    pub(crate) is_empty_on_purpose: ByKind,
     /// Whether the last apply may have deleted an address that another instance needs, and no drift check has ruled that out.
     pub(crate) needs_address_check: bool,
     pub(crate) unknown: UnknownFields,

@@ -28,7 +28,7 @@ use self::schedule::Schedule;
 use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::conflicts::Conflicts;
-use super::default_guard::InstanceView;
+use super::default_guard::InputView;
 use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
 use super::keep::{Keeping, KeptInputs};
@@ -42,6 +42,7 @@ use crate::definition::fingerprint::Fingerprint;
 use crate::definition::spec::{Buffer, TaskSpec};
 use crate::definition::{MODULE_HASH_LEN, Query, Site};
 use crate::revision::RevisionId;
+use crate::rollout::failing::{FailingInstances, KeepPolicy};
 use crate::rollout::{KeepHashes, KeptInstances};
 use crate::task::{
     AcceptedLoss, AppliedState, ChangedKind, DesiredState, Obstacle, ObstacleKind, RunId, RunKind, TaskName,
@@ -88,8 +89,8 @@ pub(super) enum ChangeKind {
     Noise,
     /// An input changed, or the trigger is not a change.
     Inputs,
-    /// Enough instances returned for a guard. They return one by one, and a run with the first would remove the others,
-    /// so the success of an upstream task does not end the buffer period.
+    /// Enough instances returned for a guard, or for keeping to end. They return one by one, and a run with the first would
+    /// remove the others, so no retry, request or success of an upstream task ends the buffer period.
     GuardRelease,
 }
 
@@ -98,6 +99,10 @@ impl PendingTrigger {
     pub(super) fn due(trigger: Trigger, since: Duration) -> Self {
         let buffer_state = BufferState::Due(since);
         Self { trigger, buffer_state, first_fired_at: since, change: ChangeKind::Inputs, deferred_noise: None }
+    }
+
+    fn is_buffering_release(&self) -> bool {
+        self.change == ChangeKind::GuardRelease && matches!(self.buffer_state, BufferState::Buffering { .. })
     }
 
     pub(super) fn times(&self) -> TriggerTimes {
@@ -150,6 +155,8 @@ pub(super) struct PendingOneOff {
     pub(super) manual: Option<ManualRun>,
     /// The definition to try.
     pub(super) spec: Arc<TaskSpec>,
+    /// Which failing instances an inspection keeps.
+    pub(super) keep_policy: KeepPolicy,
     pub(super) requested_by: Option<String>,
     pub(super) requested_at: Duration,
     /// The obstacles that the request bypassed with `-force`.
@@ -183,7 +190,9 @@ pub(super) struct TaskState {
     pub(super) obstacles: Vec<Obstacle>,
     /// What a tripped guard with `guard_mode = "keep"` did at the last scheduling pass.
     pub(super) keeping: Option<Keeping>,
-    pub(super) instance_view: InstanceView,
+    /// The failing instances that the task keeps.
+    pub(super) failing: FailingInstances,
+    pub(super) input_view: InputView,
     pub(super) conflicts: Conflicts,
     /// The sites of a pool that were stale at the last scheduling pass.
     pub(super) stale_sites: Vec<Site>,
@@ -210,6 +219,8 @@ pub(super) struct TaskDefinition {
     pub(super) spec: Arc<TaskSpec>,
     /// The queries of `spec`.
     pub(super) queries: Vec<Query>,
+    /// Those of `queries` whose results a run receives, in sorted order. The others only trigger it.
+    pub(super) input_queries: Vec<Query>,
     pub(super) enabled: bool,
     pub(super) stage: TaskLifecycle,
     /// The revision that the task should apply, or `None` if it is not stored yet.
@@ -306,6 +317,7 @@ impl TaskState {
                 revertible_revision: None,
                 has_module_edit: false,
                 queries: spec.queries(),
+                input_queries: spec.input_queries(),
                 spec: Arc::new(spec),
             },
             requests: Requests::default(),
@@ -317,7 +329,8 @@ impl TaskState {
             no_executor_reason: None,
             obstacles: Vec::new(),
             keeping: None,
-            instance_view: InstanceView::default(),
+            failing: FailingInstances::default(),
+            input_view: InputView::default(),
             conflicts: Conflicts::default(),
             stale_sites: Vec::new(),
             count_with_kept: None,
@@ -345,9 +358,9 @@ impl TaskState {
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {
-            if std::mem::replace(&mut self.definition.queries, spec.queries()) != self.definition.queries {
-                self.instance_view = InstanceView::Interrupted;
-            }
+            let old_inputs = std::mem::replace(&mut self.definition.input_queries, spec.input_queries());
+            self.input_view.record_edit(&old_inputs, &self.definition.input_queries);
+            self.definition.queries = spec.queries();
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
             // Other members may match now.
@@ -404,7 +417,14 @@ impl TaskState {
     /// Returns the guard that keeps the task out of sync while its runs continue.
     pub(super) fn keeping_guard(&self) -> Option<&Obstacle> {
         let is_keeping = self.kept_inputs().is_some() && self.history.saved().sync.differs_since.is_some();
-        self.obstacles.iter().find(|it| is_keeping && it.kind == ObstacleKind::Guard)
+        self.obstacles
+            .iter()
+            .find(|it| is_keeping && it.kind == ObstacleKind::Guard || it.kind == ObstacleKind::OnlyKept)
+    }
+
+    /// Whether the last scheduling pass found that the task has only kept instances, and no guard that blocks it.
+    pub(super) fn has_only_kept(&self) -> bool {
+        self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::OnlyKept)
     }
 
     /// Whether an operator confirmed a plan that the next or current run applies.
@@ -509,10 +529,11 @@ impl TaskState {
         self.pending.as_ref().map_or(ChangeKind::Noise, |pending| pending.change)
     }
 
-    /// Makes the run that a guard blocked wait for a buffer period, even if it is already due.
+    /// Makes the next run wait for a full buffer period, even if it is already due. A second release within that period
+    /// does not restart it, or a flapping check could delay all changes forever.
     pub(super) fn record_guard_release(&mut self, at: Moment) {
         if let Some((pending, buffer)) = self.pending.as_mut().zip(self.definition.spec.buffer) {
-            if let BufferState::Due(_) = pending.buffer_state {
+            if !pending.is_buffering_release() {
                 pending.buffer_state = BufferState::start(buffer, at);
             }
             pending.change = ChangeKind::GuardRelease;
@@ -552,6 +573,7 @@ impl TaskState {
         match (&self.one_off, self.run.as_deref(), &self.pending) {
             (Some(one_off), ..) => Some((one_off.kind, one_off.requested_at)),
             _ if !self.definition.exists() => None,
+            (.., Some(pending)) if pending.is_buffering_release() => None,
             (_, Some(Run { phase: RunPhase::Due(since), kind, .. }), _) => Some((*kind, *since)),
             (_, None, Some(PendingTrigger { buffer_state: BufferState::Due(since), trigger, .. })) => {
                 Some((RunKind::from_trigger(*trigger), *since))
@@ -691,7 +713,8 @@ impl TaskState {
         let parked = self.parked_until.map(|until| (until.mono, "parking period expired"));
         let check = self.schedule.next_drift_check.map(|next| (next, "check for drift"));
         let retry = self.schedule.next_retry.map(|next| (next.mono, "run again after a failure"));
-        [previous_run, pending, run, parked, check, retry].into_iter().flatten()
+        let failing = self.failing.poll_timeout().map(|at| (at, "stop keeping failing instances"));
+        [previous_run, pending, run, parked, check, retry, failing].into_iter().flatten()
     }
 
     /// Clears all state that is tied to the lease. A running process is tracked until its exit is reported.
@@ -706,7 +729,8 @@ impl TaskState {
         self.keeping = None;
         self.stale_sites.clear();
         self.last_run.discarded_inputs = None;
-        self.instance_view = InstanceView::Interrupted;
+        self.failing = FailingInstances::default();
+        self.input_view = InputView::default();
         self.conflicts = Conflicts::default();
         self.last_run.inherited_run_inputs = None;
         self.history.attempts_mut().latest.end_lease();

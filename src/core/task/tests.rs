@@ -4,6 +4,7 @@ mod cancel;
 mod data;
 mod default_guard;
 mod drift;
+mod failing;
 mod gate;
 mod holds;
 mod indexes;
@@ -222,7 +223,7 @@ impl World {
                 TaskOutput::RequestCompleted { ticket, error, .. } => self.served.push((ticket, error)),
                 TaskOutput::OutOfSync(_, behind) => self.notifications.push(behind.reason.kind.name()),
                 TaskOutput::InSync(_) => self.notifications.push("in-sync"),
-                TaskOutput::SyncChanged(_) | TaskOutput::SecretsReadable(_) => {}
+                TaskOutput::SyncChanged(_) | TaskOutput::SecretsReadable(_) | TaskOutput::CheckState(_) => {}
                 TaskOutput::Log(log) => self.logs.push(log),
             }
         }

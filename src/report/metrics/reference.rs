@@ -115,6 +115,7 @@ fn report() -> TaskReport {
         killed_listeners: Vec::new(),
         service_failures: None,
         services_with_kept_failing: Vec::new(),
+        per_service: false,
         applied_instances: Some(0),
         discovered_instances: Some(0),
         no_executor_reason: None,

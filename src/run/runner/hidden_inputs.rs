@@ -1,7 +1,7 @@
 //! Tells the reader of a plan which empty inputs may be the result of a missing Consul permission.
 //!
-//! The watches accept such a result for a task that has not run yet. The permissions are checked for each plan, because
-//! they may have changed since then.
+//! The watches accept such a result for a task that has not run yet, unless the token provably cannot read a named
+//! service or prefix. The permissions are checked for each plan, because they may have changed since then.
 
 use std::time::Duration;
 

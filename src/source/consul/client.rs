@@ -49,15 +49,12 @@ pub(crate) struct Reply {
     pub(crate) content: Content,
     /// `X-Consul-Results-Filtered-By-ACLs`. Without it, entries may be hidden too.
     pub(crate) is_filtered: bool,
-    /// Whether the response is from the streaming backend, a view in the Consul agent that does not report leaders or
-    /// filtering.
-    pub(crate) is_streamed: bool,
 }
 
 impl Reply {
     /// Creates a server's unfiltered response.
     pub(crate) fn new(index: u64, content: Content) -> Self {
-        Self { index, content, is_filtered: false, is_streamed: false }
+        Self { index, content, is_filtered: false }
     }
 }
 
@@ -143,6 +140,7 @@ impl Client {
         endpoint: &Endpoint,
         blocking: Option<Blocking>,
     ) -> Result<Reply, ConsulError> {
+        endpoint.check_name()?;
         let response = loop {
             tokio::select! {
                 biased;
@@ -154,9 +152,8 @@ impl Client {
         let status = response.status();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let index = header("X-Consul-Index").and_then(|text| text.parse().ok()).unwrap_or(0);
-        let is_streamed = header("X-Consul-Query-Backend") == Some("streaming");
         let is_filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
-        let leaderless = header("X-Consul-KnownLeader") == Some("false") && !is_streamed;
+        let leaderless = header("X-Consul-KnownLeader") == Some("false");
         let is_missing_key = status == StatusCode::NOT_FOUND && matches!(endpoint, Endpoint::Kv(_));
         let body = self.body(response, endpoint).await?;
         let is_success = status.is_success() || is_missing_key && body.is_empty();
@@ -174,7 +171,7 @@ impl Client {
             path: format!("/{}", endpoint.path().join("/")),
             why: message,
         })?;
-        Ok(Reply { index, content, is_filtered, is_streamed })
+        Ok(Reply { index, content, is_filtered })
     }
 
     /// The request that reads an endpoint.

@@ -153,7 +153,12 @@ impl ConsulError {
 
     /// Returns the fault of a query that failed with this error.
     pub(super) fn to_fault(&self) -> QueryFault {
-        QueryFault { message: self.to_string(), may_be_filtered: self.is_withheld_by_acl(), limit: self.limit() }
+        QueryFault {
+            message: self.to_string(),
+            may_be_filtered: self.is_withheld_by_acl(),
+            has_lost_entries: *self == Self::IndexFell,
+            limit: self.limit(),
+        }
     }
 
     /// Whether Consul or a proxy rejected the request because of a rate limit.

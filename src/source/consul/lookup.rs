@@ -23,7 +23,6 @@ use super::plan::{self, CompiledQuery};
 use super::request::{Endpoint, Scope};
 use super::response::{Content, parse_with_problems};
 use super::{Client, ConsulError};
-use crate::filter::HealthFilter;
 
 /// After this time, a lookup reports what it has.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -146,10 +145,8 @@ impl Search<'_> {
         // Without a filter, this is the same response.
         let selected = self.read(endpoint(filter)).await;
         let keys = selected.as_ref().map(|selected| selected.instances.iter().map(|(one, _)| one.key()).collect_set());
-        let health_filter = HealthFilter::parse(filter);
         for (instance, problems) in matches.instances {
-            let is_excluded = keys.as_ref().is_ok_and(|keys| !keys.contains(&instance.key()))
-                || health_filter.as_ref().is_some_and(|health_filter| health_filter.rejects(&instance));
+            let is_excluded = keys.as_ref().is_ok_and(|keys| !keys.contains(&instance.key()));
             lookup.found.push(FoundInstance {
                 instance,
                 problems,
@@ -231,6 +228,7 @@ impl Search<'_> {
 }
 
 async fn read_matches(client: Client, endpoint: Endpoint, name: InstanceName) -> Result<Matches, ConsulError> {
+    endpoint.check_name()?;
     let response = client.send(client.get(&endpoint, None)).await?;
     let status = response.status();
     let is_filtered = response.headers().get("X-Consul-Results-Filtered-By-ACLs").is_some_and(|value| value == "true");
@@ -239,7 +237,8 @@ async fn read_matches(client: Client, endpoint: Endpoint, name: InstanceName) ->
         return Err(client.response_error(status, &body));
     }
     let invalid = |why| ConsulError::InvalidResponse { path: format!("/{}", endpoint.path().join("/")), why };
-    let mut instances = parse_with_problems(&body).map_err(invalid)?;
+    let filter = if let Endpoint::Service { filter, .. } = &endpoint { filter } else { "" };
+    let mut instances = parse_with_problems(&body, filter).map_err(invalid)?;
     instances.retain(|(instance, _)| name.matches(instance));
     Ok(Matches { instances, is_filtered })
 }

@@ -1,7 +1,7 @@
 //! Determines whether an empty or smaller response is real, or the result of ACL filtering.
 //!
 //! Consul does not deny a list request that a token may not read. It omits the entries and returns 200. Since 1.11 a
-//! header reports this, but not for the anonymous token or from the streaming backend, and it is also set if only
+//! header reports this, but not for the anonymous token, and it is also set if only
 //! irrelevant entries are filtered. So the agent checks its token's permissions:
 //!
 //! - for each service, node and key that disappeared from a response, or since a previous leader's last run;
@@ -11,10 +11,12 @@
 //! permissions remain unknown, a partial loss is accepted and a total loss is not, because a revoked permission also
 //! yields the same response twice.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
-use quorate_core::definition::{Data, Query};
+use quorate_core::definition::{Data, Instance, Query};
 use quorate_core::task::SeenNames;
 
 use super::acl::{self, Permission};
@@ -60,11 +62,41 @@ impl Baseline {
         }
     }
 
-    /// Whether the baseline has more entries than `data`, or services or nodes that `data` is missing.
-    pub(super) fn exceeds(&self, data: &Data) -> bool {
-        let names = self.names();
-        data.len() < names.count || !names.without(&SeenNames::from_data(data)).is_empty()
+    /// Returns the services that lost their last selected instance in `data`, or their last failing one.
+    pub(super) fn emptied_services(&self, data: &Data) -> BTreeSet<String> {
+        let selected = |data: &Data| {
+            let names = data.instances().iter().filter(|instance| !instance.is_failing).map(|instance| &instance.name);
+            names.collect_set().into_iter().cloned().collect_set()
+        };
+        let Self::LastResponse(old) = self else { return &self.names().services - &selected(data) };
+        &(&selected(old) - &selected(data)) | &(&self.names().services - &SeenNames::from_data(data).services)
     }
+
+    /// Whether `data` is missing entries of the baseline. An instance is present if its service has one with its key,
+    /// or with its address and port. Of the last run's inputs, only the count and the names are known.
+    pub(super) fn exceeds(&self, data: &Data) -> bool {
+        let (Self::LastResponse(old), Data::Services(new)) = (self, data) else {
+            let names = self.names();
+            return selected_count(data) < names.count || !names.without(&SeenNames::from_data(data)).is_empty();
+        };
+        let keys = new.iter().map(|new| (&new.name, new.key())).collect_set();
+        let sockets =
+            new.iter().filter(|new| new.port != 0).map(|new| (&new.name, &new.address, new.port)).collect_set();
+        let is_missing = |old: &Instance| {
+            !keys.contains(&(&old.name, old.key())) && !sockets.contains(&(&old.name, &old.address, old.port))
+        };
+        has_shrunk(old, data) || old.instances().iter().any(is_missing)
+    }
+}
+
+/// Returns the number of entries in a result, apart from failing instances.
+pub(super) fn selected_count(data: &Data) -> usize {
+    data.len() - data.instances().iter().filter(|instance| instance.is_failing).count()
+}
+
+/// Whether a result has fewer entries than an earlier one, with or without the failing instances.
+pub(super) fn has_shrunk(old: &Data, new: &Data) -> bool {
+    new.len() < old.len() || selected_count(new) < selected_count(old)
 }
 
 /// A response that may be missing entries because of ACL filtering.
@@ -102,7 +134,7 @@ pub(super) fn needs_verification(query: &ConsulQuery, baseline: &Baseline, data:
     is_list(query)
         && baseline
             .permissions_for_lost_entries(data)
-            .map_or_else(|| data.is_empty(), |permissions| !permissions.is_empty())
+            .map_or_else(|| selected_count(data) == 0, |permissions| !permissions.is_empty())
 }
 
 /// Whether Consul filters the query's response. It denies access to a single key with 403 instead.
@@ -128,12 +160,13 @@ pub(super) async fn verify(
     let outcome = if let Some(required_permissions) = baseline.permissions_for_lost_entries(data) {
         verify_loss(client, permission_check, &required_permissions).await?
     } else {
-        let (result, query) = (verify_first_response(client, query, *is_filtered).await, Query::Consul(query.clone()));
+        let result = verify_first_response(client, query, *is_filtered).await;
         let may_be_filtered = result.as_ref().map_or_else(ConsulError::is_withheld_by_acl, |it| {
             *it == AclCheckOutcome::Allowed && !unconfirmed.is_empty()
         });
         if let Some(resources) = resources.filter(|_| may_be_filtered)
-            && !resources.could_be_removed(&query).await
+            && !resources.could_be_removed(&Query::Consul(query.clone())).await
+            && (result.is_ok() || !is_subject_denied(client, query).await)
         {
             if let Err(error) = result {
                 tracing::warn!(%query, "accepting an empty response, because its tasks have not created any resources for it yet: {error}");
@@ -146,6 +179,14 @@ pub(super) async fn verify(
         return Ok(outcome);
     }
     Ok(revocation::detect(client, query, unconfirmed).await.unwrap_or(outcome))
+}
+
+/// Whether the token provably cannot read the service or prefix that a query names. It may cover only part of a regexp.
+async fn is_subject_denied(client: &Client, query: &ConsulQuery) -> bool {
+    matches!(query, ConsulQuery::Service(_) | ConsulQuery::Kv(_))
+        && acl::check_permissions(client, &plan::catalog(query).scope(), &query_permissions(query), usize::MAX)
+            .await
+            .is_ok_and(|missing| missing.is_some_and(|missing| !missing.denied.is_empty()))
 }
 
 /// Returns the missing permission that may be the reason for a query's empty result, as a clause that starts with "its
@@ -189,7 +230,7 @@ async fn verify_loss(
         || permission_check.is_filtered && matches!(permission_check.baseline, Baseline::LastRun(_));
     match missing.require_all_known() {
         Ok(()) => Ok(AclCheckOutcome::Allowed),
-        Err(error) if suspects_filtering || permission_check.data.is_empty() => Err(error),
+        Err(error) if suspects_filtering || selected_count(&permission_check.data) == 0 => Err(error),
         Err(_) => Ok(AclCheckOutcome::Unverified),
     }
 }
@@ -238,6 +279,10 @@ async fn verify_first_response(
 pub(super) fn query_permissions(query: &ConsulQuery) -> Vec<Permission> {
     match query {
         ConsulQuery::Service(query) => vec![Permission::Service(query.name.clone())],
+        // A rule for `team/` does not cover the path `team`, but it covers the keys below it.
+        ConsulQuery::Kv(query) if query.recurse && !query.path.is_empty() && !query.path.ends_with('/') => {
+            vec![Permission::Key(format!("{}/", query.path))]
+        }
         ConsulQuery::Kv(query) => vec![Permission::Key(query.path.clone())],
         ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. }) => {
             literal_parts(regexp).into_iter().map(Permission::Service).collect()
@@ -293,8 +338,6 @@ async fn can_read_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, Co
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::definition::Instance;
-
     use super::*;
 
     #[test]

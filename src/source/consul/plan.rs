@@ -17,6 +17,7 @@ use regex::Regex;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 use super::response::Content;
+use crate::filter::HealthFilter;
 
 /// The default number of individually watched services per datacenter and namespace. Consul allows 200 connections from
 /// one address, and other programs need some of them.
@@ -109,6 +110,15 @@ pub(super) fn datacenter(query: &ConsulQuery) -> &str {
         ConsulQuery::Services(query) => &query.datacenter,
         ConsulQuery::Service(query) => &query.datacenter,
         ConsulQuery::Kv(query) => &query.datacenter,
+    }
+}
+
+/// Whether a query's filter makes a failing instance look like a deregistered one.
+pub(super) fn hides_failures(query: &ConsulQuery) -> bool {
+    match query {
+        ConsulQuery::Service(query) => HealthFilter::hides_failures(&query.filter),
+        ConsulQuery::Services(query) => HealthFilter::hides_failures(&query.filter),
+        ConsulQuery::Catalog(_) | ConsulQuery::Kv(_) => false,
     }
 }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::client::Reply;
 use super::error::ConsulError;
 use super::plan::Kind;
 use super::request::Endpoint;
@@ -52,6 +53,8 @@ pub(super) struct RequestState {
     pub(super) omit_index: bool,
     /// When the wait time of the last request ends, if it was a blocking query.
     pub(super) blocks_until: Option<Duration>,
+    /// An empty response with a lower index, while the request in flight reads the index that confirms the fall.
+    pub(super) suspect_reply: Option<Reply>,
 }
 
 impl RequestState {
@@ -60,6 +63,7 @@ impl RequestState {
         self.request_id = Some(request_id);
         self.started_at = now;
         self.omit_index = false;
+        self.suspect_reply = None;
         self.blocks_until = wait.map(|wait| now + wait);
     }
 
@@ -72,7 +76,7 @@ impl RequestState {
 #[derive(Debug)]
 pub(super) struct LastResponse {
     pub(super) index: u64,
-    /// The index of the last response from a server. Unlike `index`, it outlasts a failure.
+    /// The index of the last response. Unlike `index`, it outlasts a failure.
     pub(super) server_index: u64,
     /// Whether changes since the response may have gone unnoticed, as during a failure.
     pub(super) has_gap: bool,
@@ -136,6 +140,7 @@ impl EndpointState {
                 repeat_after: None,
                 omit_index: false,
                 blocks_until: None,
+                suspect_reply: None,
             },
             failures: Failures::default(),
             due: None,

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use quorate_core::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
+use super::error::ConsulError;
+use crate::filter::HealthFilter;
+
 /// The Consul Enterprise namespace that contains the node checks.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
@@ -50,7 +53,7 @@ impl PartialEq for Scope {
 pub(crate) enum Endpoint {
     /// The leader of a datacenter, which is queried to confirm an empty response.
     Leader(String),
-    /// Instances of a service. `weights` changes only how the response is parsed.
+    /// Instances of a service. `passing` and `weights` change only how the response is parsed.
     Service { scope: Scope, name: String, filter: String, passing: bool, weights: bool },
     /// Names and tags of services.
     Catalog { scope: Scope, node_meta: BTreeMap<String, String> },
@@ -72,36 +75,36 @@ impl Endpoint {
     /// The endpoint that sorts first.
     pub(crate) const FIRST: Self = Self::LOCAL_LEADER;
 
-    /// Instances of one service. Only passing ones are requested, unless the query includes failing ones or its
-    /// filter uses `Checks.Status`.
+    /// Instances of one service. Only passing ones are selected, unless the filter uses `Checks.Status`.
     pub(crate) fn for_service(query: &ServiceQuery) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
-        let passing = !query.includes_failing && !query.filter.contains("Checks.Status");
+        // A regexp skips a name that cannot be queried, so it must not share the endpoint that fails for this query.
+        let passing = !query.filter.contains("Checks.Status") && can_be_queried(&query.name);
         Self::Service { scope, name: query.name.clone(), filter: query.filter.clone(), passing, weights: query.weights }
     }
 
-    /// Instances of a service that matches a regexp. As in CTS, the filter does not change which health is requested.
+    /// Instances of a service that matches a regexp. As in CTS, the filter does not change which health is selected.
     pub(crate) fn for_regexp_match(query: &RegexpQuery, name: &str) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
         Self::Service {
             scope,
             name: name.to_owned(),
             filter: query.filter.clone(),
-            passing: !query.includes_failing,
+            passing: true,
             weights: query.weights,
         }
     }
 
-    /// For the instances of a service, the endpoint that lists all of them regardless of health and filter.
-    pub(crate) fn unfiltered(&self) -> Option<Self> {
-        let Self::Service { scope, name, .. } = self else { return None };
-        Some(Self::Service {
-            scope: scope.clone(),
-            name: name.clone(),
-            filter: String::new(),
-            passing: false,
-            weights: false,
-        })
+    /// Fails for a service whose name does not survive in a path, because the request would return another service.
+    pub(super) fn check_name(&self) -> Result<(), ConsulError> {
+        let Self::Service { name, .. } = self else { return Ok(()) };
+        if !can_be_queried(name) {
+            return Err(ConsulError::Query(format!(
+                "Consul cannot look up service {name:?}, because it removes `//`, `.` and `..` from a path; \
+                 register the service under another name"
+            )));
+        }
+        Ok(())
     }
 
     pub(crate) fn scope(&self) -> Scope {
@@ -167,9 +170,10 @@ impl Endpoint {
                 add("dc", datacenter);
                 return parameters;
             }
-            Self::Service { filter, passing, .. } => {
-                add("passing", if *passing { "1" } else { "" });
-                add("filter", filter);
+            Self::Service { filter, .. } => {
+                // This turns off Consul's streaming backend, which stays silent after a restore.
+                add("near", "_agent");
+                add("filter", &HealthFilter::for_consul(filter));
             }
             Self::Kv(query) => add("recurse", if query.recurse { "true" } else { "" }),
             Self::Catalog { node_meta, .. } => {
@@ -194,6 +198,10 @@ impl Endpoint {
     }
 }
 
+fn can_be_queried(service: &str) -> bool {
+    !service.starts_with('/') && !service.contains("//") && !service.split('/').any(|part| matches!(part, "." | ".."))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -204,20 +212,19 @@ mod tests {
     }
 
     #[test]
-    fn only_passing_instances_are_queried_unless_the_filter_tests_check_status() {
-        let query = |filter: &str| ServiceQuery { name: "a/b".into(), filter: filter.into(), ..Default::default() };
-        let plain = Endpoint::for_service(&query(""));
-        assert_eq!(plain.path(), ["v1", "health", "service", "a/b"]);
-        assert_eq!(parameters(&plain), "passing=1&ns=team&partition=part&index=7&wait=30s");
-        let filter = "Checks.Status != \"\"";
-        let all = Endpoint::for_service(&query(filter));
-        assert_eq!(parameters(&all), "filter=Checks.Status != \"\"&ns=team&partition=part&index=7&wait=30s");
-        let regexp = RegexpQuery { filter: filter.into(), datacenter: "dc2".into(), ..RegexpQuery::default() };
-        let matched = Endpoint::for_regexp_match(&regexp, "web");
+    fn failing_instances_are_queried_whatever_the_query() {
+        let filter = "Checks.Status == passing and Service.Port == 80".to_owned();
+        let query = ServiceQuery { name: "a/b".into(), filter, ..ServiceQuery::default() };
+        let endpoint = Endpoint::for_service(&query);
+        assert_eq!(endpoint.path(), ["v1", "health", "service", "a/b"]);
         assert_eq!(
-            parameters(&matched),
-            "passing=1&filter=Checks.Status != \"\"&dc=dc2&ns=team&partition=part&index=7&wait=30s"
+            parameters(&endpoint),
+            "near=_agent&filter=Service.Port == 80&ns=team&partition=part&index=7&wait=30s"
         );
+        assert_eq!(Endpoint::for_service(&ServiceQuery { includes_failing: true, ..query }), endpoint);
+        let regexp = RegexpQuery { datacenter: "dc2".into(), ..RegexpQuery::default() };
+        let matched = Endpoint::for_regexp_match(&regexp, "web");
+        assert_eq!(parameters(&matched), "near=_agent&dc=dc2&ns=team&partition=part&index=7&wait=30s");
     }
 
     #[test]

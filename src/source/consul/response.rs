@@ -23,7 +23,7 @@ const QUOTED_MAX: usize = 300;
 /// The parsed data of one response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// Instances, sorted by service name, node and ID.
+    /// The selected and the failing instances, sorted by service name, node and ID.
     Service(Arc<Vec<Instance>>),
     /// Names and sorted tags.
     Catalog(Arc<BTreeMap<String, Vec<String>>>),
@@ -42,12 +42,8 @@ pub(crate) enum Content {
 /// Parses a response body from `endpoint`. For KV, `status` 404 means a missing key and is not an error.
 pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Content, String> {
     Ok(match endpoint {
-        Endpoint::Service { weights, filter, .. } => {
-            let mut instances = parse_instances(body, *weights)?;
-            if let Some(health_filter) = HealthFilter::parse(filter) {
-                instances.retain(|instance| !health_filter.rejects(instance));
-            }
-            Content::Service(Arc::new(instances))
+        Endpoint::Service { filter, passing, weights, .. } => {
+            Content::Service(Arc::new(parse_instances(body, filter, *passing, *weights)?))
         }
         Endpoint::Catalog { .. } => {
             let mut names: BTreeMap<String, Option<Vec<String>>> = json(body)?;
@@ -87,6 +83,18 @@ struct Entry {
     node: Node,
     service: Service,
     checks: Option<Vec<Check>>,
+}
+
+impl Entry {
+    fn status(&self) -> &'static str {
+        aggregate_status(self.checks.as_deref().unwrap_or_default())
+    }
+
+    /// Whether both the checks and the worst status satisfy the filter's conditions on the status.
+    fn satisfies(&self, filter: Option<&HealthFilter>) -> bool {
+        let statuses = self.checks.iter().flatten().map(|check| check.status.as_str());
+        filter.is_none_or(|filter| filter.accepts(statuses) && filter.accepts([self.status()]))
+    }
 }
 
 #[derive(Deserialize, Default)]
@@ -195,33 +203,49 @@ fn quote(text: &str) -> String {
     abbreviate(&one_line(&text.replace(is_control, " ")), QUOTED_MAX)
 }
 
-/// Parses the instances of a service, each with a description of its checks that are not passing.
-pub(super) fn parse_with_problems(body: &[u8]) -> Result<Vec<(Instance, Vec<String>)>, String> {
+/// Parses the instances of a service that satisfy the filter, each with a description of its checks that are not
+/// passing.
+pub(super) fn parse_with_problems(body: &[u8], filter: &str) -> Result<Vec<(Instance, Vec<String>)>, String> {
+    let filter = HealthFilter::parse(filter);
     let with_problems = |entry: Entry| {
         let problems = entry.checks.iter().flatten().filter_map(Check::problem).collect();
-        (instance(entry, false), problems)
+        (instance(entry, None), problems)
     };
-    Ok(json::<Vec<Entry>>(body)?.into_iter().map(with_problems).collect())
+    let entries: Vec<Entry> = json(body)?;
+    Ok(entries.into_iter().filter(|entry| entry.satisfies(filter.as_ref())).map(with_problems).collect())
 }
 
-fn parse_instances(body: &[u8], with_weights: bool) -> Result<Vec<Instance>, String> {
-    let entries: Vec<Entry> = json(body)?;
-    let mut parsed: Vec<Instance> = entries.into_iter().map(|entry| instance(entry, with_weights)).collect();
+/// Parses the instances that a query selects, and those that only their health keeps from being selected.
+fn parse_instances(body: &[u8], filter: &str, only_passing: bool, with_weights: bool) -> Result<Vec<Instance>, String> {
+    let filter = HealthFilter::parse(filter);
+    let can_fail = filter.as_ref().is_none_or(HealthFilter::accepts_passing);
+    let convert = |entry: Entry| {
+        let status = entry.status();
+        if (status == "passing" || !only_passing) && entry.satisfies(filter.as_ref()) {
+            Some(instance(entry, with_weights.then_some(status)))
+        } else if can_fail && !matches!(status, "passing" | "maintenance") {
+            Some(Instance { is_failing: true, revision: 0, ..instance(entry, with_weights.then_some("passing")) })
+        } else {
+            None
+        }
+    };
+    let mut parsed: Vec<Instance> = json::<Vec<Entry>>(body)?.into_iter().filter_map(convert).collect();
     parsed.sort_by(|a, b| (&a.name, &a.node, &a.id).cmp(&(&b.name, &b.node, &b.id)));
     Ok(parsed)
 }
 
-fn instance(entry: Entry, with_weight: bool) -> Instance {
+/// Converts an entry. With `weight_status`, the instance gets the weight that it has with that status.
+fn instance(entry: Entry, weight_status: Option<&str>) -> Instance {
     let revision = revision(&entry);
-    let Entry { node, service, checks } = entry;
+    let status = entry.status();
+    let Entry { node, service, .. } = entry;
     let node_address = node.address.unwrap_or_default();
     let default_port = service.ports.iter().flatten().find(|it| it.default && service.port == 0);
     let port = default_port.map_or(service.port, |it| it.port);
     let mut tags = service.tags.unwrap_or_default();
     tags.sort_unstable();
-    let status = aggregate_status(&checks.unwrap_or_default());
     let mut meta = service.meta.unwrap_or_default();
-    if with_weight {
+    if let Some(status) = weight_status {
         meta.insert("weight".to_owned(), service.weights.unwrap_or_default().for_status(status).to_string());
     }
     Instance {
@@ -241,6 +265,7 @@ fn instance(entry: Entry, with_weight: bool) -> Instance {
         node_tagged_addresses: node.tagged_addresses.unwrap_or_default(),
         node_meta: node.meta.unwrap_or_default(),
         revision,
+        is_failing: false,
     }
 }
 
@@ -296,8 +321,7 @@ pub(super) fn changed_names<V: PartialEq>(old: &BTreeMap<String, V>, new: &BTree
     changed.chain(old.keys().filter(|name| !new.contains_key(*name))).cloned().collect_set()
 }
 
-/// Returns a hash that changes with any of Consul's data about an instance. Independent of the response text, because
-/// the streaming backend encodes empty values differently.
+/// Returns a hash that changes with any of Consul's data about an instance. Independent of the response text.
 fn revision(entry: &Entry) -> u64 {
     let checks = entry.checks.iter().flatten();
     let checks =

@@ -39,6 +39,8 @@ pub struct Settings {
     pub require_acl_check: bool,
     /// The agent's service registration, or `None` if disabled.
     pub registration: Option<Registration>,
+    /// The name under which agents register. It is set even if this agent does not, because others may.
+    pub own_service: String,
 }
 
 impl Settings {
@@ -191,6 +193,7 @@ impl Default for Settings {
             watch_connections: None,
             require_acl_check: false,
             registration: Some(Registration::default()),
+            own_service: Registration::default().service_name,
         }
     }
 }

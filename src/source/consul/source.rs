@@ -71,6 +71,10 @@ impl Source for Consul {
         self.watcher.refresh(queries.iter().filter_map(as_consul_query).collect_set(), requested_at);
     }
 
+    fn stop_awaiting(&self, queries: &BTreeSet<Query>) {
+        self.watcher.stop_awaiting(queries.iter().filter_map(as_consul_query).collect_set());
+    }
+
     fn look_up<'a>(&'a self, queries: &'a [Query], name: &'a InstanceName) -> BoxFuture<'a, BTreeMap<Query, Lookup>> {
         Box::pin(self.lookups.run(self.client(), queries.iter().filter_map(as_consul_query).collect(), name))
     }

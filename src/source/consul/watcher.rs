@@ -81,7 +81,7 @@ impl Watcher {
         let health = Arc::new(Mutex::new(Health::default()));
         let driver = Driver {
             client: client.clone(),
-            watches: Watches::new(settings.watch_connections, settings.namespace.clone(), seed),
+            watches: Watches::new(settings, seed),
             requests: JoinSet::new(),
             sockets: SocketBudget::default(),
             pings: JoinSet::new(),
@@ -110,6 +110,11 @@ impl Watcher {
     /// Reads these queries again, and reports each even if it has not changed.
     pub fn refresh(&self, queries: BTreeSet<ConsulQuery>, requested_at: Duration) {
         drop(self.commands.send(Command::Refresh(queries, requested_at)));
+    }
+
+    /// Ends the wait of these queries after an index fall, and reports each even if it has not changed.
+    pub fn stop_awaiting(&self, queries: BTreeSet<ConsulQuery>) {
+        drop(self.commands.send(Command::StopAwaiting(queries)));
     }
 
     /// Sets the check for whether an empty first response could remove resources. Call this before watching the
@@ -178,6 +183,7 @@ enum Command {
     SetQueries(BTreeSet<ConsulQuery>),
     AddQueries(BTreeSet<ConsulQuery>),
     Refresh(BTreeSet<ConsulQuery>, Duration),
+    StopAwaiting(BTreeSet<ConsulQuery>),
     SetBaselines(BTreeMap<ConsulQuery, SeenNames>),
 }
 
@@ -216,6 +222,7 @@ impl Driver {
                         Some(Command::SetQueries(queries)) => self.watches.set_queries(&queries, now),
                         Some(Command::AddQueries(queries)) => self.watches.add_queries(&queries, now),
                         Some(Command::Refresh(queries, requested_at)) => self.watches.refresh(queries, requested_at, now),
+                        Some(Command::StopAwaiting(queries)) => self.watches.stop_awaiting(&queries, now),
                         Some(Command::SetBaselines(baselines)) => self.watches.set_baselines(baselines, now),
                         Some(Command::SetResources(resources)) => self.resources = Some(resources),
                         None => return,

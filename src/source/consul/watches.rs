@@ -23,7 +23,6 @@
 
 mod confirmation;
 mod connection_limit;
-mod emptied;
 mod index_fall;
 mod invalidation;
 mod namespace;
@@ -48,13 +47,13 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use self::confirmation::{Confirmation, ConfirmationPeriod};
 use self::connection_limit::ConnectionLimit;
-use self::emptied::Emptied;
 use self::index_fall::AwaitedQueries;
 use self::invalidation::PreviousResponse;
 use self::outage::Outages;
 use self::permission_check::WithheldResponses;
 use self::rate_limit::RateLimits;
 use self::read_gate::ReadGate;
+use super::Settings;
 use super::client::Reply;
 use super::error::ConsulError;
 use super::permissions::{Baseline, PermissionCheck};
@@ -108,7 +107,8 @@ struct QueryState {
     /// When the published result was last known to be current.
     current_at: Duration,
     confirmation: Option<Confirmation>,
-    emptied: Option<Emptied>,
+    /// Whether an operator ended the wait for lost entries, and has yet to get a result.
+    must_publish: bool,
     /// Responses to earlier requests may be from a different Consul, or filtered differently: one of a regexp query's
     /// requests failed, an index went backward, or the token changed.
     inconsistent_since: Option<Duration>,
@@ -140,7 +140,6 @@ struct Queries {
 impl Queries {
     fn baseline(&self, query: &ConsulQuery) -> Baseline {
         match self.states.get(query) {
-            Some(QueryState { emptied: Some(emptied), .. }) => emptied.baseline.clone(),
             Some(QueryState { published: Some(data), .. }) => Baseline::LastResponse(Arc::clone(data)),
             _ => self.baselines.get(query).cloned().map_or_default(Baseline::LastRun),
         }
@@ -153,6 +152,8 @@ pub(super) struct Watches {
     rate_limits: RateLimits,
     /// The namespace of the queries that specify none. Empty if unknown.
     namespace: String,
+    /// See [`Settings::own_service`].
+    own_service: String,
     outages: Outages,
     queries: Queries,
     endpoints: BTreeMap<Endpoint, EndpointState>,
@@ -166,11 +167,12 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn new(max_individual_watches: Option<usize>, namespace: String, seed: u64) -> Self {
+    pub(super) fn new(settings: &Settings, seed: u64) -> Self {
         Self {
-            limit: ConnectionLimit::new(max_individual_watches),
+            limit: ConnectionLimit::new(settings.watch_connections),
             rate_limits: RateLimits::default(),
-            namespace,
+            namespace: settings.namespace.clone(),
+            own_service: settings.own_service.clone(),
             outages: Outages::default(),
             queries: Queries::default(),
             endpoints: BTreeMap::new(),
@@ -188,7 +190,6 @@ impl Watches {
     pub(super) fn set_baselines(&mut self, baselines: BTreeMap<ConsulQuery, SeenNames>, now: Duration) {
         for (query, baseline) in baselines {
             self.discard_withheld(&query);
-            self.stop_reading_unfiltered(&query);
             self.queries.baselines.insert(query.clone(), Arc::new(baseline));
             let Some(query_state) = self.queries.states.get_mut(&query) else { continue };
             self.queries.waiting += usize::from(std::mem::take(query_state).published.is_some());
@@ -260,9 +261,9 @@ impl Watches {
     /// Handles a response, unless its request was canceled.
     pub(super) fn handle_reply(&mut self, ticket: u64, reply: Result<Reply, ConsulError>, now: Duration) {
         let Some((endpoint, _)) = self.tickets.remove(&ticket) else { return };
+        let Some(reply) = self.confirm_fall(&endpoint, reply) else { return };
         let affected_queries = plan::is_query_specific(&endpoint).then(|| self.affected_queries(&endpoint, true));
         match reply {
-            Ok(reply) if self.is_streamed_loss(&endpoint, &reply) => self.query_server(&endpoint, now),
             Ok(reply) => self.handle_response(&endpoint, reply, now),
             Err(error) if error.is_rate_limit() => self.handle_rate_limit(&endpoint, &error, now),
             Err(error) if self.is_unreadable(&endpoint, &error) => self.skip_service(&endpoint, now),
@@ -434,8 +435,6 @@ impl Watches {
             self.content(endpoint)
         });
         self.add_node_checks(&mut plan);
-        let unfiltered = self.queries.compiled.keys().flat_map(|query| self.unfiltered_endpoints(query));
-        plan.extend(unfiltered.map(|endpoint| (endpoint, Kind::Read)));
         let unused_endpoints: Vec<_> = self.endpoints.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
         for endpoint in unused_endpoints {
             self.remove(&endpoint);
@@ -477,7 +476,7 @@ impl Watches {
         }
     }
 
-    fn handle_response(&mut self, endpoint: &Endpoint, mut reply: Reply, now: Duration) {
+    fn handle_response(&mut self, endpoint: &Endpoint, reply: Reply, now: Duration) {
         let min_interval = self.jitter(INTERVAL_MIN, 5);
         self.limit.handle_response(now);
         self.rate_limits.record_response(endpoint.datacenter());
@@ -485,23 +484,14 @@ impl Watches {
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         let is_recovered = endpoint_state.failures.attempts > 0;
         let was_unavailable = endpoint_state.failures.is_transient();
-        // The streaming backend's index covers only its own view, and may lag. If its data differs, send the next
-        // request without an index, so that a server handles it.
-        let is_lagging = reply.is_streamed && reply.index < endpoint_state.response.index;
-        if is_lagging {
-            if Some(&reply.content) != endpoint_state.response.content.as_ref() {
-                reply.index = 0;
-            }
-            endpoint_state.response.index = reply.index;
-        }
         let index_regressed = reply.index < endpoint_state.response.index;
         let index = endpoint_state.response.index;
         // A snapshot restore ends blocking queries early, with their old result. Another one would sleep through the lower
         // index that follows.
         endpoint_state.request.omit_index |=
-            reply.index == index && endpoint_state.request.blocks_until.is_some_and(|until| now < until) && !is_lagging;
+            reply.index == index && endpoint_state.request.blocks_until.is_some_and(|until| now < until);
         let old = endpoint_state.response.content.clone();
-        let new = if is_lagging { old.clone() } else { Some(reply.content) };
+        let new = Some(reply.content);
         let has_changed = old != new;
         if has_changed && old.is_some() {
             endpoint_state.response.changed_at = Some(now);
@@ -522,9 +512,7 @@ impl Watches {
         } else if new_count > old_count && acl_filter_changed {
             endpoint_state.response.acl_suspected_at = None;
         }
-        if !reply.is_streamed {
-            endpoint_state.response.is_filtered = reply.is_filtered;
-        }
+        endpoint_state.response.is_filtered = reply.is_filtered;
         let is_leaderless = new == Some(Content::Leader(false));
         endpoint_state.response.content = new;
         self.queries.faults_changed |= old == Some(Content::Leader(false));
@@ -557,7 +545,6 @@ impl Watches {
             .filter(|_| !is_recovered && !index_regressed && !invalidates_scope)
             .map(|content| PreviousResponse { content, index });
         self.invalidate(endpoint, previous, now);
-        self.reread_unfiltered(endpoint, follows_gap, now);
         self.learn_namespace(endpoint, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
             self.rebuild_watches(now);
@@ -678,17 +665,13 @@ impl Watches {
         }
         let Some(compiled) = self.queries.compiled.get(query) else { return };
         let Some(data) = plan::build_result(query, compiled, |endpoint| self.content(endpoint)) else { return };
-        self.track_emptied(query, &data, now);
         if self.awaits_lost_entries(query, &data) {
             return self.discard_withheld(query);
         }
-        let failing = self.failing_instances(query, &data);
         let Some(query_state) = self.queries.states.get_mut(query) else { return };
-        let published_failing = query_state.emptied.iter().flat_map(|emptied| &emptied.failing);
-        if query_state.published.as_deref() == Some(&data) && published_failing.eq(&failing) {
+        if query_state.published.as_deref() == Some(&data) && !query_state.must_publish {
             (query_state.confirmation, query_state.current_at) = (None, now);
             self.queries.unconfirmed.remove(query);
-            self.record_failing(query, failing);
             return self.discard_withheld(query);
         }
         if self.is_loss_confirmed(query, &data, now) {
@@ -699,12 +682,12 @@ impl Watches {
     /// Publishes a query's result. `current_at` is when the data was known to be current.
     fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current_at: Duration) {
         self.discard_withheld(query);
+        let is_forced = self.queries.states.get_mut(query).is_some_and(|state| std::mem::take(&mut state.must_publish));
         let info = ResponseInfo {
-            follows_gap: self.has_changed_in_gap(query),
-            failing: self.failing_instances(query, &data),
+            follows_gap: is_forced || self.has_changed_in_gap(query) || plan::hides_failures(query),
             index: self.query_index(query),
+            own_service: self.own_service.clone(),
         };
-        self.record_failing(query, info.failing.clone());
         if let Some(query_state) = self.queries.states.get_mut(query) {
             let is_first = query_state.published.is_none();
             (query_state.published, query_state.confirmation, query_state.current_at) =

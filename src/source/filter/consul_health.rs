@@ -2,6 +2,8 @@
 //!
 //! In Consul, a comparison of `Checks.Status` is true if any check satisfies it, and the node's check usually passes. So
 //! `Checks.Status != critical` also selects critical instances, which the agent then drops.
+//!
+//! Consul must also return the failing instances, so the agent evaluates the terms that would hide them.
 
 use quorate_core::definition::Instance;
 
@@ -27,10 +29,36 @@ impl HealthFilter {
         syntax::parse(text).ok()?.try_map(status_comparison).ok().map(Self)
     }
 
-    /// Whether an instance's status fails the filter, whatever the other comparisons yield.
-    pub(crate) fn rejects(&self, instance: &Instance) -> bool {
-        !self.0.can_be(true, &|leaf| leaf.as_ref().map(|comparison| comparison.matches(instance)))
+    /// Returns the filter to send to Consul: without the `and` terms that test only the status and accept `passing`.
+    pub(crate) fn for_consul(text: &str) -> String {
+        let is_local = |term: &&str| {
+            Self::parse(term)
+                .is_some_and(|term| term.accepts_passing() && term.0.leaves().iter().all(|it| it.is_some()))
+        };
+        let (local, remote): (Vec<_>, Vec<_>) = syntax::and_terms(text).into_iter().partition(is_local);
+        if local.is_empty() { text.to_owned() } else { remote.join(" and ") }
     }
+
+    /// Whether Consul may omit an instance because it started to fail, which looks like a deregistration.
+    pub(crate) fn hides_failures(text: &str) -> bool {
+        Self::parse(&Self::for_consul(text)).is_some_and(|filter| filter.accepts_passing())
+    }
+
+    /// Whether the filter can select a passing instance.
+    pub(crate) fn accepts_passing(&self) -> bool {
+        self.accepts(["passing"])
+    }
+
+    /// Whether an instance whose checks have these statuses can satisfy the filter, as Consul evaluates it.
+    pub(crate) fn accepts<'a>(&self, statuses: impl IntoIterator<Item = &'a str>) -> bool {
+        let checks: Vec<_> = statuses.into_iter().map(with_status).collect();
+        self.0
+            .can_be(true, &|leaf| leaf.as_ref().map(|comparison| checks.iter().any(|check| comparison.matches(check))))
+    }
+}
+
+fn with_status(status: &str) -> Instance {
+    Instance { status: status.to_owned(), ..Instance::default() }
 }
 
 /// Warns if a filter is meant to exclude critical instances, but an `or` keeps the agent from dropping them.
@@ -39,7 +67,7 @@ pub fn consul_health_warning(text: &str) -> Option<FilterWarning> {
     let expression = &filter.0;
     let others: Vec<_> =
         expression.leaves().into_iter().filter(|it| it.is_none()).take(OTHER_COMPARISONS_MAX).collect();
-    let checks = ["critical", "passing"].map(|status| Instance { status: status.to_owned(), ..Instance::default() });
+    let checks = ["critical", "passing"].map(with_status);
     // Each bit of `results` is the result of one of `others`.
     let selects = |checks: &[Instance], results: u32| {
         expression.evaluate(&|leaf| match leaf {
@@ -47,7 +75,7 @@ pub fn consul_health_warning(text: &str) -> Option<FilterWarning> {
             None => others.iter().position(|it| std::ptr::eq(*it, leaf)).is_none_or(|bit| results & (1 << bit) != 0),
         })
     };
-    let is_misleading = !filter.rejects(&checks[0])
+    let is_misleading = filter.accepts(["critical"])
         && (0..1 << others.len()).any(|results| selects(&checks, results) && !selects(&checks[..1], results));
     is_misleading.then(|| FilterWarning {
         problem: format!(

@@ -141,7 +141,7 @@ impl From<SyntaxError<'_>> for FilterError {
 type Tree<'a> = Expression<RawComparison<'a>>;
 
 pub(super) fn parse(text: &str) -> Result<Tree<'_>, SyntaxError<'_>> {
-    let mut parser = Parser { text, furthest_offset: 0, expected: COMPARISON, depth: 0, too_deep_at: None };
+    let mut parser = Parser::new(text);
     if let Some((tree, end)) = parser.disjunction(parser.skip_whitespace(0)) {
         let end = parser.skip_whitespace(end);
         if end == text.len() {
@@ -153,6 +153,22 @@ pub(super) fn parse(text: &str) -> Result<Tree<'_>, SyntaxError<'_>> {
         Some(offset) => SyntaxError::TooDeep(parser.span(offset, text.len())),
         None => SyntaxError::Expected(parser.expected, parser.span(parser.furthest_offset, text.len())),
     })
+}
+
+/// Splits an expression into the terms that `and` combines, also within parentheses. Any other expression is one term.
+pub(super) fn and_terms(text: &str) -> Vec<&str> {
+    let mut parser = Parser::new(text);
+    let terms = parser.operands(parser.skip_whitespace(0), "and", |parser, start| {
+        parser.operand(start).map(|(_, end)| (&parser.text[start..end], end))
+    });
+    let Some((terms, _)) = terms.filter(|(_, end)| parser.skip_whitespace(*end) == text.len()) else {
+        return vec![text];
+    };
+    let nested = |term| {
+        let group = str::strip_circumfix(term, '(', ')');
+        group.map(and_terms).filter(|terms| terms.len() > 1).unwrap_or_else(|| vec![term])
+    };
+    terms.into_iter().flat_map(nested).collect()
 }
 
 /// Each method parses one rule of the grammar at a byte offset. Its result includes the offset after the match.
@@ -167,6 +183,10 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
+    fn new(text: &'a str) -> Self {
+        Self { text, furthest_offset: 0, expected: COMPARISON, depth: 0, too_deep_at: None }
+    }
+
     fn disjunction(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
         self.operands(offset, "or", Self::conjunction).map(|(operands, end)| (Expression::Or(operands), end))
     }
@@ -175,12 +195,12 @@ impl<'a> Parser<'a> {
         self.operands(offset, "and", Self::operand).map(|(operands, end)| (Expression::And(operands), end))
     }
 
-    fn operands(
+    fn operands<T>(
         &mut self,
         offset: usize,
         separator: &str,
-        rule: fn(&mut Self, usize) -> Option<(Tree<'a>, usize)>,
-    ) -> Option<(Vec<Tree<'a>>, usize)> {
+        rule: fn(&mut Self, usize) -> Option<(T, usize)>,
+    ) -> Option<(Vec<T>, usize)> {
         let (first, mut end) = rule(self, offset)?;
         let mut operands = vec![first];
         while let Some((next, next_end)) = self.infix(end, separator, COMPARISON).and_then(|next| rule(self, next)) {

@@ -133,7 +133,32 @@ fn the_worst_status_rejects_an_instance_whatever_the_other_comparisons_yield() {
     ] {
         let filter = super::HealthFilter::parse(text).unwrap();
         let mut statuses = vec!["passing", "warning", "critical", "maintenance"];
-        statuses.retain(|status| filter.rejects(&Instance { status: (*status).to_owned(), ..Instance::default() }));
+        statuses.retain(|status| !filter.accepts([*status]));
         assert_eq!(statuses, rejected, "{text}");
+    }
+}
+
+#[test]
+fn consul_gets_no_term_that_tests_only_the_status_and_accepts_passing() {
+    for (text, for_consul, hides_failures) in [
+        ("", "", false),
+        ("not Checks.Status == critical", "", false),
+        ("Checks.Status == passing or Checks.Status == warning", "", false),
+        (
+            " a in Service.Tags and (Checks.Status != critical) and Service.Port == 1",
+            "a in Service.Tags and Service.Port == 1",
+            false,
+        ),
+        (
+            "(Checks.Status == passing and `a and b` in Service.Tags) and (A == 1 or B == 2)",
+            "`a and b` in Service.Tags and (A == 1 or B == 2)",
+            false,
+        ),
+        ("Checks.Status == critical and A == 1", "Checks.Status == critical and A == 1", false),
+        ("Checks.Status == passing and A == 1 or B == 2", "Checks.Status == passing and A == 1 or B == 2", true),
+        ("Checks.Status == passing and", "Checks.Status == passing and", false),
+    ] {
+        assert_eq!(super::HealthFilter::for_consul(text), for_consul);
+        assert_eq!(super::HealthFilter::hides_failures(text), hides_failures, "{text}");
     }
 }

@@ -1,6 +1,6 @@
 //! Types shared by all inventory kinds: their results, and what they need from the agent's host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,9 @@ pub struct InstanceList {
     pub instances: Vec<Instance>,
     /// At least one endpoint for each instance, if the source reports pods.
     pub pods: Option<PodEndpoints>,
+    /// The IDs of the instances that never count as failing, because they may have stopped passing on purpose. For
+    /// example, the `preStop` hook of a terminating pod may be waiting for its removal.
+    pub never_failing: BTreeSet<String>,
     /// The skipped entries.
     pub skipped: Vec<SkippedEntry>,
     /// Warnings for the operator, which do not invalidate the list.

@@ -66,10 +66,17 @@ pub(super) fn parse(output: &[u8]) -> Result<InstanceList, OutputError> {
     require_unique("key", instances.iter().map(Instance::key))?;
     let endpoint =
         |(it, pod): (&Instance, _)| PodEndpoint { instance: it.id.clone(), pod, is_ready: it.status == PASSING };
+    let never_failing = instances
+        .iter()
+        .zip(&pods)
+        .filter(|(_, pod)| pod.is_some())
+        .map(|(instance, _)| instance.id.clone())
+        .collect_set();
     let pods =
         pods.iter().any(Option::is_some).then(|| Arc::new(instances.iter().zip(pods).map(endpoint).collect_set()));
     Ok(InstanceList {
         pods,
+        never_failing,
         warnings: warning.into_iter().collect(),
         ..InstanceList::new(instances).map_err(serde_json::Error::custom)?
     })
@@ -203,6 +210,7 @@ impl Fields {
             node_tagged_addresses: self.map("node_tagged_addresses")?,
             node_meta: self.map("node_meta")?,
             revision: 0,
+            is_failing: false,
         };
         // This field is part of the `services` schema, but each task sets its own value.
         self.map("cts_user_defined_meta")?;

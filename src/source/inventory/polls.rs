@@ -4,9 +4,11 @@
 //!   tasks.
 //! - A failure never changes a result. A query that cannot be compiled has a fault and gets no result.
 //! - An empty result, or one in which a service lost all its instances, is accepted once a second poll confirms it.
+//!   The same applies if only failing instances remain.
 //! - A watch delivers changes between polls, but never confirms a loss. When it fails, the next poll runs early.
 //! - The server's `Retry-After` postpones the next poll.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,11 +104,9 @@ struct PolledQuery {
     selection: Result<Selection, QueryFault>,
     watched_since: Duration,
     published: Option<Arc<Data>>,
-    /// The failing instances, if `published` is empty.
-    failing: BTreeSet<u64>,
     /// The start of the last poll whose result was accepted.
     current_at: Duration,
-    /// The services that the tasks have instances of.
+    /// The services that had selected instances in the last result, or else in the last runs.
     services: BTreeSet<String>,
     pending_loss: Option<PendingLoss>,
 }
@@ -143,7 +143,6 @@ impl PollState {
                 selection: Selection::new(query),
                 watched_since: now,
                 published: None,
-                failing: BTreeSet::new(),
                 current_at: Duration::ZERO,
                 services,
                 pending_loss: None,
@@ -232,18 +231,10 @@ impl PollState {
         queries
             .filter_map(|(query, query_state)| {
                 let selection = query_state.selection.as_ref().ok()?;
-                // A terminating pod is not ready, and its `preStop` hook may be waiting for its removal.
-                let can_be_failing = self.list.pods.is_none();
-                let instances = if can_be_failing && query.includes_failing {
-                    selection.select_any_health(&services).collect()
-                } else {
-                    selection.select(&services)
-                };
-                let failing =
-                    if can_be_failing && instances.is_empty() { selection.failing(&services) } else { BTreeSet::new() };
+                let instances = selection.select_with_failing(&services, &self.list.never_failing);
                 let follows_gap = query_state.current_at < self.configured_at.max(self.failed_at.unwrap_or_default());
-                let data = query_state.accept(&instances, &failing, started_at, confirm_at)?;
-                Some((query.clone(), data, ResponseInfo { follows_gap, failing, index: 0 }))
+                let data = query_state.accept(instances, started_at, confirm_at)?;
+                Some((query.clone(), data, ResponseInfo { follows_gap, ..ResponseInfo::default() }))
             })
             .collect()
     }
@@ -373,22 +364,22 @@ impl PolledQuery {
     /// this one.
     fn accept(
         &mut self,
-        instances: &[&Instance],
-        failing: &BTreeSet<u64>,
+        instances: Vec<Cow<'_, Instance>>,
         started_at: Duration,
         confirm_at: Duration,
     ) -> Option<Arc<Data>> {
         let previous_loss = self.pending_loss.take();
-        if self.failing == *failing
-            && self.published.as_ref().is_some_and(|data| data.instances().iter().eq(instances.iter().copied()))
-        {
+        if self.published.as_ref().is_some_and(|data| data.instances().iter().eq(instances.iter().map(AsRef::as_ref))) {
             self.current_at = started_at;
             return None;
         }
-        let services: BTreeSet<String> =
-            instances.chunk_by(|a, b| a.name == b.name).map(|group| group[0].name.clone()).collect_set();
-        let is_total = instances.is_empty();
-        if is_total || !self.services.is_subset(&services) {
+        let groups = || instances.chunk_by(|a, b| a.name == b.name);
+        let with_selected = groups().filter(|group| group.iter().any(|instance| !instance.is_failing));
+        let services = with_selected.map(|group| group[0].name.clone()).collect_set();
+        let listed = groups().map(|group| &group[0].name).collect_set();
+        let previous = self.published.as_deref().map_or_default(Data::instances);
+        let is_total = services.is_empty();
+        if is_total || !self.services.is_subset(&services) || previous.iter().any(|old| !listed.contains(&old.name)) {
             let loss =
                 previous_loss.filter(|loss| loss.is_total || !is_total).unwrap_or(PendingLoss { confirm_at, is_total });
             if started_at < loss.confirm_at {
@@ -397,9 +388,8 @@ impl PolledQuery {
             }
         }
         self.services = services;
-        self.failing.clone_from(failing);
         self.current_at = started_at;
-        self.published = Some(Arc::new(Data::Services(Arc::new(instances.iter().copied().cloned().collect()))));
+        self.published = Some(Arc::new(Data::Services(Arc::new(instances.into_iter().map(Cow::into_owned).collect()))));
         self.published.clone()
     }
 }
@@ -437,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_result_has_its_failing_instances_and_says_whether_it_follows_a_gap() {
+    fn a_result_without_selected_instances_is_confirmed_and_says_whether_it_follows_a_gap() {
         let critical = Instance { name: "web".into(), status: "critical".into(), ..Instance::default() };
         let empty = |polls: &mut PollState, instances: &[Instance]| {
             let mut poll = || {
@@ -445,8 +435,9 @@ mod tests {
                 polls.handle_success(InstanceList::new(instances.to_vec()).unwrap(), due, due)
             };
             assert_eq!(poll(), [], "a second poll must confirm it");
-            let (_, _, info) = poll().remove(0);
-            (info.follows_gap, info.failing.len())
+            let (_, data, info) = poll().remove(0);
+            assert!(data.instances().iter().all(|instance| instance.is_failing));
+            (info.follows_gap, data.len())
         };
         let gaps: [fn(&mut PollState); 3] =
             [|_| {}, |polls| _ = next(polls, None), |polls| polls.configure(POLLED, EVERY * 2)];
@@ -456,6 +447,30 @@ mod tests {
             assert_eq!(empty(&mut polls, std::slice::from_ref(&critical)), (false, 1));
             gap(&mut polls);
             assert_eq!(empty(&mut polls, &[]), (index > 0, 0));
+        }
+    }
+
+    #[test]
+    fn an_instance_is_failing_if_the_filter_would_select_it_when_passing() {
+        let instance = |(id, status): (&str, &str)| Instance {
+            id: id.into(),
+            name: "web".into(),
+            status: status.into(),
+            ..Instance::default()
+        };
+        let statuses = [("a", PASSING), ("b", "warning"), ("c", "critical"), ("d", "maintenance"), ("pod", "critical")];
+        let instances = statuses.map(instance);
+        for (filter, expected) in [
+            ("", "a (b) (c)"),
+            ("Service.ID != b", "a (c)"),
+            ("Checks.Status != critical", "a b (c)"),
+            ("Checks.Status == passing or Service.ID == c", "a (b) c"),
+            ("Checks.Status == warning", "b"),
+        ] {
+            let selection = Selection::new(&InventoryQuery { filter: filter.into(), ..query() }).unwrap();
+            let result = selection.select_with_failing(&ServiceIndex::new(&instances), &["pod".to_owned()].into());
+            let shown = result.iter().map(|one| if one.is_failing { format!("({})", one.id) } else { one.id.clone() });
+            assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{filter}");
         }
     }
 

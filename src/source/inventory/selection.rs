@@ -1,13 +1,14 @@
 //! Selects the instances that a query gets from an inventory.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Instance, InventoryQuery, QueryFault, Selector, hashed_name};
+use quorate_core::definition::{Instance, InventoryQuery, QueryFault, Selector};
 use regex::Regex;
 
 use super::lister::PASSING;
-use crate::filter::{Filter, HealthFilter};
+use crate::filter::Filter;
 use crate::regexp;
 
 /// An inventory's instances by service name.
@@ -26,7 +27,6 @@ impl<'a> ServiceIndex<'a> {
 pub struct Selection {
     services: Services,
     filter: Option<Filter>,
-    health_filter: Option<HealthFilter>,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,6 @@ impl Selection {
         let filter = (!query.filter.is_empty()).then(|| Filter::compile(&query.filter)).transpose();
         Ok(Self {
             services,
-            health_filter: HealthFilter::parse(&query.filter),
             filter: filter.map_err(|error| QueryFault::new(format_args!("{error} ({})", error.advice)))?,
         })
     }
@@ -67,22 +66,34 @@ impl Selection {
 
     /// Returns the matching instances. They must also be passing, unless the filter tests `Checks.Status`.
     pub fn select<'a>(&self, index: &ServiceIndex<'a>) -> Vec<&'a Instance> {
-        let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
-        self.select_any_health(index).filter(|instance| tests_status || instance.status == PASSING).collect()
+        self.instances(index).filter(self.is_selected()).collect()
     }
 
-    /// Returns the instances that the query's services and filter match.
-    pub(super) fn select_any_health<'a>(&self, index: &ServiceIndex<'a>) -> impl Iterator<Item = &'a Instance> {
-        self.instances(index).filter(|instance| !self.filter_rejects(instance))
-    }
-
-    /// Returns the hashed names of the instances whose failing health keeps them from being selected.
-    pub(super) fn failing(&self, index: &ServiceIndex<'_>) -> BTreeSet<u64> {
-        let is_failing = |instance: &&Instance| {
-            instance.is_failing()
-                && self.health_filter.as_ref().is_none_or(|health_filter| health_filter.rejects(instance))
+    /// Like [`Self::select`], but includes the instances that would be selected if they were passing.
+    pub(super) fn select_with_failing<'a>(
+        &self,
+        index: &ServiceIndex<'a>,
+        never_failing: &BTreeSet<String>,
+    ) -> Vec<Cow<'a, Instance>> {
+        let is_selected = self.is_selected();
+        let convert = |instance: &'a Instance| {
+            if is_selected(&instance) {
+                return Some(Cow::Borrowed(instance));
+            }
+            if matches!(instance.status.as_str(), PASSING | "maintenance") || never_failing.contains(&instance.id) {
+                return None;
+            }
+            let passing = Instance { status: PASSING.to_owned(), ..instance.clone() };
+            is_selected(&&passing)
+                .then(|| Cow::Owned(Instance { status: instance.status.clone(), is_failing: true, ..passing }))
         };
-        self.instances(index).filter(is_failing).map(hashed_name).collect_set()
+        self.instances(index).filter_map(convert).collect()
+    }
+
+    /// Returns the test of whether an instance of a selected service is selected too.
+    fn is_selected(&self) -> impl Fn(&&Instance) -> bool {
+        let tests_status = self.filter.as_ref().is_some_and(Filter::tests_status);
+        move |instance| (tests_status || instance.status == PASSING) && !self.filter_rejects(instance)
     }
 
     /// Returns all instances of the selected services.

@@ -45,7 +45,8 @@ fn kubernetes_is_listed_in_pages_and_relisted_when_the_resource_version_expires(
 fn a_pod_name_identifies_an_instance_but_never_reaches_or_triggers_a_task() {
     let server = Server::start(|path, step| {
         let target = json!({"kind": "Pod", "name": if step == 0 { "shop-old" } else { "shop-new" }});
-        let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": target, "conditions": {"ready": step < 2}});
+        let conditions = json!({"ready": step < 2, "terminating": step >= 2});
+        let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": target, "conditions": conditions});
         let metadata = json!({"name": "web", "labels": {"kubernetes.io/service-name": "web"}});
         let slice = json!({"metadata": metadata, "ports": [{"port": 80}, {"port": 443}], "endpoints": [endpoint]});
         (!path.contains("watch=true")).then(|| json!({"metadata": {"resourceVersion": "1"}, "items": [slice]}))

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request, RunMode};
+use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::definition::spec::Work;
-use quorate_core::definition::{Data, Instance, ResponseInfo};
+use quorate_core::definition::{Data, Instance, Query, ResponseInfo};
 use quorate_core::task::{Outcome, RunId, StartAttempt, Trigger};
 
 use super::checks::CheckFailure;
-use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};
+use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND};
 use super::world::{ProcessId, World};
 use crate::leadership::clock::SimTime;
 
@@ -29,6 +30,10 @@ pub(super) struct GuardedTask {
     /// The command of the last successful run.
     applied_command: Option<Work>,
     pub(super) is_device_down: bool,
+    /// Whether the instances fail their checks.
+    pub(super) are_failing: bool,
+    /// The query for keys or catalog services that the task has instead. It lists one entry for each instance.
+    pub(super) other_query: Option<Query>,
     /// What Consul knows about its current response.
     pub(super) info: ResponseInfo,
     /// Whether the task has no `min_instances` to check.
@@ -62,9 +67,21 @@ impl GuardedTask {
     }
 
     pub(super) fn data(&self) -> Data {
-        let instance =
-            |n: u16| Instance { id: n.to_string(), name: "web".to_owned(), port: self.port, ..Instance::default() };
-        Data::Services((0..self.instances).map(instance).collect::<Vec<_>>().into())
+        let instance = |n: u16| Instance {
+            id: n.to_string(),
+            name: "web".to_owned(),
+            port: self.port,
+            is_failing: self.are_failing,
+            ..Instance::default()
+        };
+        let numbers = 0..self.instances;
+        match self.other_query {
+            None => Data::Services(numbers.map(instance).collect::<Vec<_>>().into()),
+            Some(Query::Consul(ConsulQuery::Kv(_))) => {
+                Data::Kv(numbers.map(|n| (n.to_string(), String::new())).collect())
+            }
+            Some(_) => Data::Catalog(numbers.map(|n| (n.to_string(), Vec::new())).collect()),
+        }
     }
 
     /// Handles the exit of one of the task's processes, and returns its outcome.
@@ -76,7 +93,7 @@ impl GuardedTask {
         if self.is_device_down {
             return Outcome::Failure("the device does not answer".to_owned());
         }
-        self.applied_count = instances(start).len();
+        self.applied_count = start.inputs.data.values().map(|data| data.len()).sum();
         self.applied_command = Some(start.spec.work.clone());
         self.applied = instances(start).first().map(|instance| instance.port);
         Outcome::Success
@@ -84,8 +101,7 @@ impl GuardedTask {
 }
 
 fn instances(start: &StartAttempt) -> &[Instance] {
-    let Data::Services(instances) = &*start.inputs.data[&services_query()] else { panic!("{start:?} has no services") };
-    instances
+    start.inputs.data.values().next().unwrap().instances()
 }
 
 impl World {

@@ -626,8 +626,9 @@ impl World {
                 } else if world.scenario.has_guarded() || world.scenario.is_unattended() || has_devices {
                     let data = Arc::new(if has_devices { world.devices.data() } else { world.guarded.data() });
                     let info = world.guarded.info.clone();
+                    let query = world.guarded.other_query.clone().unwrap_or_else(scenario::services_query);
                     world.with_coordinator(life, |it, time| {
-                        it.handle_data([(scenario::services_query(), data, info)], time);
+                        it.handle_data([(query, data, info)], time);
                     });
                 }
             }
@@ -740,6 +741,7 @@ impl World {
             }
             Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
             Output::Refresh(queries, requested_at) => self.refresh(life, queries, requested_at),
+            Output::CheckState(_) | Output::StopAwaiting(_) => panic!("no scenario causes {output:?}"),
             Output::ExpectNames(expected) => self.check_expected(&expected),
             Output::Watch(queries) => self.set_watching(life, !queries.is_empty()),
             Output::AddWatches(queries) if !process.is_watching => self.set_watching(life, !queries.is_empty()),

@@ -1,4 +1,4 @@
-//! A balancer with `per_service` behind a firewall, while checks fail one by one and its command reports a service. The
+//! A balancer with `per_service` behind a firewall, while checks fail and its command reports a service. The
 //! leader dies at each step.
 //!
 //! | Invariant | Requirement |
@@ -52,18 +52,17 @@ enum Failover {
 }
 
 /// A step, what the balancer has afterward, and what only the firewall has.
-const STORY: [(Step, &str, &str); 12] = [
+const STORY: [(Step, &str, &str); 11] = [
     (Step::Fail("web-1"), "web-2 web-3 web-4 shop-1 shop-2", ""),
-    (Step::Fail("web-2"), "web-3 web-4 shop-1 shop-2", ""),
-    (Step::Fail("web-3"), "web-3 web-4 shop-1 shop-2", ""),
-    (Step::Fail("web-4"), "web-3 web-4 shop-1 shop-2", ""),
-    (Step::Reject(Some("shop")), "web-3 web-4 shop-1 shop-2", ""),
-    (Step::Pass("shop-3"), "web-3 web-4 shop-1 shop-2", "shop-3"),
-    (Step::Deregister("shop-1"), "web-3 web-4 shop-1 shop-2", "shop-3"),
-    (Step::Pass("api-1"), "web-3 web-4 shop-1 shop-2 api-1", "shop-3"),
-    (Step::Pass("web-1"), "web-1 web-3 web-4 shop-1 shop-2 api-1", "shop-3"),
-    (Step::Deregister("api-1"), "web-1 web-3 web-4 shop-1 shop-2", "shop-3"),
-    (Step::Reject(None), "web-1 web-3 web-4 shop-2 shop-3", ""),
+    (Step::Fail("web-2 web-3"), "web-2 web-3 web-4 shop-1 shop-2", ""),
+    (Step::Fail("web-4"), "web-2 web-3 web-4 shop-1 shop-2", ""),
+    (Step::Reject(Some("shop")), "web-2 web-3 web-4 shop-1 shop-2", ""),
+    (Step::Pass("shop-3"), "web-2 web-3 web-4 shop-1 shop-2", "shop-3"),
+    (Step::Deregister("shop-1"), "web-2 web-3 web-4 shop-1 shop-2", "shop-3"),
+    (Step::Pass("api-1"), "web-2 web-3 web-4 shop-1 shop-2 api-1", "shop-3"),
+    (Step::Pass("web-1"), "web-1 web-2 web-3 web-4 shop-1 shop-2 api-1", "shop-3"),
+    (Step::Deregister("api-1"), "web-1 web-2 web-3 web-4 shop-1 shop-2", "shop-3"),
+    (Step::Reject(None), "web-1 web-2 web-3 web-4 shop-2 shop-3", ""),
     (Step::Pass("web-2"), "web-1 web-2 shop-2 shop-3", ""),
 ];
 
@@ -99,7 +98,7 @@ fn play(scenario: Scenario, failover_step: usize, failover: Failover, seed: u64)
         }
         match step {
             Step::Pass(id) => world.per_service.registered.extend([(id, true)]),
-            Step::Fail(id) => world.per_service.registered.extend([(id, false)]),
+            Step::Fail(ids) => world.per_service.registered.extend(ids.split(' ').map(|id| (id, false))),
             Step::Deregister(id) => world.per_service.registered.retain(|other, _| *other != id),
             Step::Reject(service) => world.per_service.rejected = service,
         }
@@ -150,12 +149,13 @@ impl World {
         for includes_failing in [false, true] {
             let delay = self.rng.range(MS, 20 * MS);
             self.deliver_after(life, delay, move |world| {
-                let listed = world.per_service.registered.iter().filter(|(_, passes)| includes_failing || **passes);
+                let listed = world.per_service.registered.iter();
                 let instance = |(id, passes): (&&str, &bool)| Instance {
                     id: (*id).to_owned(),
                     name: service_of(id).to_owned(),
                     address: (*id).to_owned(),
                     status: if *passes { "passing" } else { "critical" }.to_owned(),
+                    is_failing: !passes,
                     ..Instance::default()
                 };
                 let data = Arc::new(Data::Services(listed.map(instance).collect::<Vec<_>>().into()));

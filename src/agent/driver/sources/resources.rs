@@ -19,7 +19,7 @@ use quorate_terraform::{backend, last_backend};
 
 use crate::driver::states_read;
 
-pub(super) struct ExistingStates {
+pub(in crate::driver) struct ExistingStates {
     pub(super) new_queries: Arc<Mutex<NewQueries>>,
     pub(super) runner: Arc<Runner>,
     pub(super) consul: Option<consul::Client>,
@@ -37,10 +37,7 @@ impl Resources for ExistingStates {
             let modules = self.new_queries.lock().get(query).cloned();
             let Some(modules) = &modules else { return true };
             for (task, dir) in modules {
-                if has_local_state(dir).await
-                    || self.has_cluster_state(task).await
-                    || self.has_backend_state(task).await
-                {
+                if self.may_have_resources(task, dir).await {
                     return true;
                 }
             }
@@ -50,6 +47,11 @@ impl Resources for ExistingStates {
 }
 
 impl ExistingStates {
+    /// Whether the module task with this name and directory may have a state with resources.
+    pub(in crate::driver) async fn may_have_resources(&self, task: &TaskName, dir: &Path) -> bool {
+        has_local_state(dir).await || self.has_cluster_state(task).await || self.has_backend_state(task).await
+    }
+
     async fn has_cluster_state(&self, task: &TaskName) -> bool {
         let state = &self.runner.state;
         let states =

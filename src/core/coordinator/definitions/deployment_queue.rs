@@ -4,7 +4,8 @@
 //! waits in this queue, and is served before the scheduler starts anything else for that task.
 //!
 //! An approval also waits here, but only for the end of the run that generated its plan. An inspection or a
-//! Terraform command waits for the push of an unsaved state, or for a drift check to stop.
+//! Terraform command waits for the push of an unsaved state, or for a drift check to stop. A guard override waits
+//! for the response whose wait it has ended.
 
 use std::time::Duration;
 
@@ -57,14 +58,23 @@ pub(crate) fn serve_queued(cx: &mut Context<'_>) {
 
 /// Whether a queued deployment can start its plan now.
 fn can_start(queued: &QueuedRequest, cx: &Context<'_>) -> bool {
-    if speculation::is_requested(&queued.request) {
+    if is_override(&queued.request) {
+        !cx.state.tasks.view().expects_response(&queued.task)
+    } else if speculation::is_requested(&queued.request) {
         speculation::unused_plan_name(&queued.task, cx).is_some()
     } else {
         !cx.state.tasks.view().has_run(&queued.task)
     }
 }
 
-/// Whether a request must not cancel a run's retries: it is an approval, or may be only a preview, such as the plan for
+fn is_override(request: &Request) -> bool {
+    match request {
+        Request::Forced(request) => is_override(request),
+        _ => matches!(request, Request::OverrideGuard { .. }),
+    }
+}
+
+/// Whether a request must not cancel a run's retries: it is an approval or override, or may be only a preview, such as the plan for
 /// a pull request.
 fn keeps_retries(request: &Request) -> bool {
     match request {
@@ -72,7 +82,7 @@ fn keeps_retries(request: &Request) -> bool {
         Request::PlanRevision { source, options, .. } => {
             !options.auto_approve && (options.speculative || !matches!(source, Source::Rollback(_)))
         }
-        Request::DecidePlan { .. } => true,
+        Request::DecidePlan { .. } | Request::OverrideGuard { .. } => true,
         _ => false,
     }
 }

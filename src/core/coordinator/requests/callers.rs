@@ -40,7 +40,23 @@ impl OneOffRun {
         }
         let (spec, retries_left) = self.retries.as_mut()?;
         *retries_left = retries_left.checked_sub(1)?;
-        state.tasks.begin_one_off_as(self.task.clone(), spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
+        let spec = spec.clone();
+        self.begin(spec, RunKind::Inspect, None, state).ok()
+    }
+
+    fn begin(
+        &self,
+        spec: TaskSpec,
+        kind: RunKind,
+        requested_by: Option<String>,
+        state: &mut State,
+    ) -> Result<RunId, TaskError> {
+        let run = state.tasks.begin_one_off_as(self.task.clone(), spec, kind, requested_by, state.time.moment())?;
+        // The guard's advice is to review its override with this plan.
+        if self.inspects_newest() {
+            state.tasks.requests().preview_override(&self.task);
+        }
+        Ok(run)
     }
 }
 
@@ -118,10 +134,10 @@ pub(super) fn start_one_off_in(
         OneOffPurpose::Deploy(DeploymentStep::Validate(_)) => (RunKind::Prepare, None),
         _ => (RunKind::Inspect, None),
     };
-    let mut one_off = OneOffRun::new(task_name.clone(), purpose, submission);
+    let mut one_off = OneOffRun::new(task_name, purpose, submission);
     one_off.retries =
         (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), MAX_INSPECTION_RETRIES));
-    let run = cx.state.tasks.begin_one_off_as(task_name, spec, kind, requested_by, cx.state.time.moment())?;
+    let run = one_off.begin(spec, kind, requested_by, cx.state)?;
     cx.state.update_watches();
     Ok(RequestProgress::AwaitingOneOff(run, one_off))
 }

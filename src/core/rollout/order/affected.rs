@@ -65,7 +65,9 @@ impl RolloutOrder {
         if position.keeps_instances && node.progress.baseline.is_some() {
             // Any instance may displace a kept one, which the earlier tasks must add again before it can return.
             affected.extend(position.upstream.iter().cloned());
-        } else if position.min_instances > 0 && !position.upstream.is_empty() {
+        } else if (position.min_instances > 0 || node.progress.service_failures.is_some())
+            && !position.upstream.is_empty()
+        {
             // Any instance may decide whether the task can drop the old address of another.
             affected.extend(self.index.affected_by(&node.possibly_applied, &IdSet::default()));
         }

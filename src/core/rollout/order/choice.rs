@@ -16,8 +16,9 @@ use quorate_cluster::collections::Collect as _;
 
 use super::position::ChainPosition;
 use super::{ChangedInputs, DependencyNode, KeptInstances, ResultsByQuery};
-use crate::definition::{Data, Instance, Query, QueryResult};
+use crate::definition::{Data, Instance, Query, QueryResult, hashed_name};
 use crate::ids::TaskName;
+use crate::rollout::failing::sort;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
 use crate::rollout::progress::{InstancesByQuery, ListedInstance, Provenance, entries, ids};
 use crate::rules::{Rule, Rules};
@@ -37,6 +38,8 @@ pub(super) struct ChosenInstances {
     pub(super) deferred: Vec<DeferredChanges>,
     /// The removed instances that are retained only until their replacements arrive.
     pub(super) placeholders: BTreeSet<InstanceId>,
+    /// The hashed names of the retained instances that a later task keeps although they fail.
+    pub(super) kept_by_later: BTreeSet<u64>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
     pub(super) undecided_upstream: Option<TaskName>,
     /// The earlier tasks that a restored task does not wait for, because they watch only sites that are down.
@@ -176,6 +179,8 @@ impl<'a> Chooser<'a> {
             undecided: node.progress.baseline.iter().flat_map(entries).map(|entry| entry.id).collect_set(),
             ..ChosenInstances::default()
         };
+        // A task that has only kept instances is in sync while a later task has them too.
+        choice.undecided.extend(node.failing.own_ids.iter());
         let discovered_ids = ids(&discovered);
         let returning = self.returning_for_downstream(node, &mut choice);
         let mut departing = removed_instances(node, &discovered_ids);
@@ -328,6 +333,8 @@ impl<'a> Chooser<'a> {
         let limits = self.removal_limits(node);
         let positions = departing.iter().zip(0..).map(|(entry, position)| (entry.id, position)).collect_set();
         let downstream_tasks = self.related_tasks(&node.position.downstream, Rule::RemovalsBackward);
+        let keepers: Vec<_> =
+            downstream_tasks.iter().map(|later| &later.node.failing.own_ids).filter(|kept| !kept.is_empty()).collect();
         for downstream in &downstream_tasks {
             let candidates = if downstream.node.progress.provenance == Provenance::Restored || !returning.is_empty() {
                 (0..departing.len()).collect_set()
@@ -357,7 +364,11 @@ impl<'a> Chooser<'a> {
                     None => {}
                 }
                 retained.entry(entry.instance.key()).or_insert_with(|| {
-                    choice.record_deferred(downstream.name, true);
+                    if keepers.iter().any(|kept| kept.contains(&entry.id)) {
+                        choice.kept_by_later.insert(hashed_name(entry.instance));
+                    } else {
+                        choice.record_deferred(downstream.name, true);
+                    }
                     entry
                 });
             }
@@ -379,23 +390,27 @@ impl<'a> Chooser<'a> {
         limits
     }
 
-    /// Returns the old addresses of moved instances, if `min_instances` prevents this task from dropping them. The task
-    /// can only replace them, so earlier tasks must not wait for it.
+    /// Returns the old addresses of moved instances that this task can only replace, so that earlier tasks must not wait
+    /// for their removal: `min_instances` prevents it, or the task's command fails for their service.
     fn irremovable_instances(&self, node: &DependencyNode) -> BTreeSet<InstanceId> {
         let min = node.position.min_instances;
+        let failures = node.progress.service_failures.as_ref();
         let discovered = match node.listed_instances(self.source_instances) {
-            Some(discovered) if min > 0 => discovered,
+            Some(discovered) if min > 0 || failures.is_some() => discovered,
             _ => return BTreeSet::new(),
         };
-        let moved = moved_instances(&removed_instances(node, &ids(&discovered)), &discovered);
-        let mut remaining = BTreeSet::new();
+        let mut departing = removed_instances(node, &ids(&discovered));
+        let moved = moved_instances(&departing, &discovered);
         let is_live = |it: &ListedInstance<'_>| !node.position.is_pool || !self.is_stale(node, it.query);
-        for entry in node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)).filter(is_live) {
-            if !moved.contains(&entry.id) && remaining.insert(entry.instance.key()) && remaining.len() >= min {
-                return BTreeSet::new();
-            }
+        let live = node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)).filter(is_live);
+        let mut keys = BTreeSet::new();
+        let remaining = live.filter(|it| !moved.contains(&it.id) && keys.insert(it.instance.key()));
+        if remaining.take(min).count() < min {
+            return moved;
         }
-        moved
+        let failed = failures.iter().flat_map(|it| it.reasons.keys()).map(|name| name.to_lowercase()).collect_set();
+        departing.retain(|it| moved.contains(&it.id) && failed.contains(&it.instance.name.to_lowercase()));
+        departing.iter().map(|it| it.id).collect_set()
     }
 
     /// Returns an earlier task that must apply a new instance before this task receives it.
@@ -542,13 +557,5 @@ fn retain_last_instances<'a>(
         {
             retained.entry(entry.instance.key()).or_insert(entry);
         }
-    }
-}
-
-/// Sorts instances in the same order as the query's source, so that equal sets produce equal results.
-pub(super) fn sort(query: &Query, instances: &mut [&Instance]) {
-    match query {
-        Query::Inventory(_) => instances.sort_by_key(|it| (&it.name, &it.node, &it.id)),
-        Query::Consul(_) => instances.sort_by_key(|it| (&it.node, &it.id, &it.name)),
     }
 }

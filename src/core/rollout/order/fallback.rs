@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 
 use super::Listing;
-use super::choice::sort;
 use crate::definition::{Instance, Query};
+use crate::rollout::failing::sort;
 use crate::rollout::instances::Instances;
 use crate::rollout::progress::InstancesByQuery;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use quorate_cluster::collections::{Collect as _, Sort as _};
 
-use super::choice::sort;
 use super::{DependencyNode, RolloutOrder};
 use crate::definition::{Data, Instance, Query, hashed_name};
 use crate::ids::{RunId, TaskName};
+use crate::rollout::failing::sort;
 use crate::rollout::instances::{IdSet, Instances};
 use crate::rollout::progress::{InstancesByQuery, KeepHashes, ListedInstance, Provenance, entries, ids};
 

@@ -56,7 +56,12 @@ impl TaskState {
             conflicts: self.conflicts.all().to_vec(),
             killed_listeners: self.history.killed_listeners(),
             service_failures: order.service_failures(self.name()).cloned(),
-            services_with_kept_failing: order.services_with_kept_failing(self.name()).cloned().collect(),
+            services_with_kept_failing: if self.has_only_kept() {
+                Vec::new()
+            } else {
+                Vec::from_iter(self.failing.services())
+            },
+            per_service: self.definition.spec.run.per_service,
             applied_instances: self.count_with_kept.or(applied.filter(|_| uses_instances).map(BTreeSet::len)),
             discovered_instances: self.discovered_instances,
         }
@@ -116,7 +121,7 @@ impl TaskState {
             (Some(Run { phase: RunPhase::BackingOff(until), .. }), _) => {
                 Retry.until(until.wall, "an attempt failed, and a retry is pending")
             }
-            (None, Some(BufferState::Buffering { expires_at, .. })) => {
+            (run, Some(BufferState::Buffering { expires_at, .. })) if run.is_none() || self.due_run().is_none() => {
                 BufferPeriod.until(expires_at.wall, "the task is collecting changes during its buffer period")
             }
             _ => return self.ready_since().map(|_| Queued.self_clearing(QUEUED)),

@@ -7,11 +7,12 @@ use std::time::Duration;
 use crate::definition::spec::{Buffer, Condition};
 use crate::definition::{Data, Query, QueryFault, ResponseInfo, TaskSpec};
 use crate::rollout::ChangedInputs;
+use crate::rollout::failing::FailingInstances;
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::{Sources, Update};
 use crate::task::task_state::{ChangeKind, Moment, TaskState};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{MemberInput, Trigger, default_guard, guards};
+use crate::task::{MemberInput, Trigger, default_guard, failing, guards};
 
 /// How long a catalog trigger waits for related responses.
 ///
@@ -19,6 +20,9 @@ use crate::task::{MemberInput, Trigger, default_guard, guards};
 /// run triggered by the first should also see the second. CTS sleeps for a second before each catalog response. This
 /// delay exceeds the minimum interval between two responses to a query.
 const INPUTS_DELAY: Duration = Duration::from_millis(500);
+
+/// The data that a task had for each query before the latest responses, with its digest.
+type ReplacedResults = BTreeMap<Query, (Arc<Data>, u64)>;
 
 /// Stores new inputs, and turns their changes into triggers.
 pub(crate) struct InputHandler<'a> {
@@ -65,45 +69,112 @@ impl InputHandler<'_> {
         responses: impl IntoIterator<Item = (Query, Arc<Data>, ResponseInfo)>,
         at: Moment,
     ) {
-        let mut affected = BTreeSet::new();
+        self.define_chains(at);
+        let mut affected = BTreeMap::new();
         for (query, data, info) in responses {
-            affected.extend(self.store_response(&query, &data, info, at));
+            self.store_response(&query, &data, info, &mut affected, at);
         }
         if affected.is_empty() {
             return;
         }
+        let ids: Vec<_> = affected.keys().copied().collect();
+        for (id, replaced) in affected {
+            self.update_task_inputs(id, replaced, at);
+        }
         self.update_chain_inputs(ChangeOrigin::Source, at);
-        for id in affected {
+        for id in ids {
             guards::note_release(&mut self.task_states[id], self.sources, at);
         }
     }
 
-    /// Stores a response, and returns the tasks that use its query. A change triggers those whose condition watches it.
-    /// The others receive it on their next run. The first response only unblocks tasks that were waiting for it.
-    fn store_response(&mut self, query: &Query, data: &Arc<Data>, info: ResponseInfo, at: Moment) -> Vec<TaskStateId> {
+    /// Stores a response, and adds the tasks that use its query to `affected`. A first response replaces nothing, so it only
+    /// unblocks the tasks that were waiting for it.
+    fn store_response(
+        &mut self,
+        query: &Query,
+        data: &Arc<Data>,
+        info: ResponseInfo,
+        affected: &mut BTreeMap<TaskStateId, ReplacedResults>,
+        at: Moment,
+    ) {
         let has_same_info = self.sources.response_info(query) == Some(&info);
-        let new_view = self.sources.set_response_info(query, info);
+        let is_continuous = self.sources.set_response_info(query, info);
         let before = match self.sources.set_result(query, data, at.mono) {
-            Update::Unchanged if has_same_info && new_view.is_none() => return Vec::new(),
+            Update::Unchanged if has_same_info && is_continuous.is_none() => return,
             Update::Unchanged | Update::First => None,
             Update::Changed(before) => Some(before),
         };
         self.mark_one_offs_dirty();
-        let affected = self.mark_query_users_dirty(query);
-        for &id in &affected {
+        for id in self.mark_query_users_dirty(query) {
             let task_state = &mut self.task_states[id];
-            task_state.instance_view = new_view.unwrap_or(task_state.instance_view);
-            default_guard::observe(task_state, self.sources);
-            let spec = &self.task_states[id].definition.spec;
-            // A chained task is triggered by changes to its chosen instances instead.
-            let is_chained = self.sources.order.result(&spec.name, query).is_some();
-            if !is_chained && let Some(before) = &before {
-                let trigger = trigger_for_change(&spec.condition, query, &before.data, data);
-                self.record_change(id, trigger, self.sources.alters_inputs(query, before), at);
+            if let Some(is_continuous) = is_continuous
+                && task_state.definition.input_queries.binary_search(query).is_ok()
+            {
+                task_state.input_view.set_continuous(query, is_continuous);
+            }
+            let replaced = affected.entry(id).or_default();
+            if let Some(before) = &before {
+                replaced.entry(query.clone()).or_insert_with(|| (Arc::clone(&before.data), before.digest));
             }
         }
         self.task_states.request_scheduling();
-        affected
+    }
+
+    /// Decides again which failing instances the dirty tasks keep, because their runs, requests and timers affect that too.
+    pub(super) fn update_kept_instances(&mut self, at: Moment) {
+        self.define_chains(at);
+        self.task_states.mark_due_dirty(at);
+        for id in self.task_states.dirty_ids() {
+            self.update_task_inputs(id, ReplacedResults::new(), at);
+        }
+    }
+
+    /// Decides which failing instances a task keeps, and records the changes to its inputs. A change triggers the task if
+    /// its condition watches the query. Otherwise the next run receives it.
+    fn update_task_inputs(&mut self, id: TaskStateId, mut replaced: ReplacedResults, at: Moment) {
+        let task_state = &mut self.task_states[id];
+        let spec = Arc::clone(&task_state.definition.spec);
+        // Responses do not reach a removed task.
+        let decision =
+            failing::decide(task_state, self.sources, at.mono).filter(|_| !task_state.definition.is_removed());
+        let has_same_kept = decision.as_ref().is_none_or(|next| next.by_query() == task_state.failing.by_query());
+        if let Some(previous) = self.sources.set_kept(&spec.name, decision.as_ref().map(FailingInstances::by_query)) {
+            for query in decision.iter().flat_map(|next| next.by_query().keys()) {
+                if let Some(response) = self.sources.response(query) {
+                    replaced.entry(query.clone()).or_insert_with(|| (Arc::clone(&response.data), response.digest));
+                }
+            }
+            replaced.extend(previous.into_iter().map(|(query, result)| (query, (result.data, result.digest))));
+        }
+        match decision {
+            Some(next) => task_state.failing = next,
+            None => task_state.failing.suspend(),
+        }
+        default_guard::observe(task_state, self.sources);
+        for (query, (old_data, old_digest)) in replaced {
+            // A chained task is triggered by changes to its chosen instances instead.
+            let is_chained = self.sources.order.result(&spec.name, &query).is_some();
+            let Some(new) = self.sources.result(&spec, &query).filter(|_| !is_chained) else { continue };
+            let alters_inputs = new.digest != old_digest;
+            // The check output of an instance changes when it starts or stops failing.
+            if alters_inputs || has_same_kept && new.data != old_data {
+                let trigger = trigger_for_change(&spec.condition, &query, &old_data, &new.data);
+                self.record_change(id, trigger, alters_inputs, at);
+            }
+        }
+    }
+
+    /// Returns those of a task's queries that wait for lost entries. The caller must have their sources end the wait.
+    pub(crate) fn end_waits(&mut self, task: &str) -> BTreeSet<Query> {
+        self.task_states.get(task).map_or_default(|task_state| self.sources.end_waits(&task_state.definition.queries))
+    }
+
+    /// Handles the response to [`TaskOutput::CheckState`](crate::task::TaskOutput::CheckState).
+    pub(crate) fn handle_state_check(&mut self, task: &str, may_have_resources: bool) {
+        if let Some(task_state) = self.task_states.get_mut(task).filter(|it| it.input_view.is_checking_state()) {
+            task_state.input_view.record_state_check(may_have_resources);
+            self.task_states.request_scheduling();
+        }
     }
 
     /// Lets the default guard pass the instances that the next responses to these queries hide.
@@ -131,9 +202,7 @@ impl InputHandler<'_> {
         if !self.scheduler.is_leader() {
             return Vec::new();
         }
-        if !self.sources.order.has_current_positions() {
-            self.define_chains(at);
-        }
+        self.define_chains(at);
         let mut dirty_ids = Vec::new();
         for change in self.sources.update_chain_inputs(self.task_states, at.mono) {
             let Some(id) = self.task_states.id_by_name(&change.task) else { continue };
@@ -149,6 +218,7 @@ impl InputHandler<'_> {
             dirty_ids.push(id);
             if change.fallbacks_changed {
                 self.mark_one_offs_dirty();
+                self.update_task_inputs(id, ReplacedResults::new(), at);
             }
         }
         dirty_ids
@@ -188,9 +258,12 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Builds the chains from the current tasks, and triggers each task whose outputs or instances another task now
+    /// Builds the chains again if their tasks changed, and triggers each task whose outputs or instances another task now
     /// needs.
     fn define_chains(&mut self, at: Moment) {
+        if !self.scheduler.is_leader() || self.sources.order.has_current_positions() {
+            return;
+        }
         // The inspection of a task that does not exist yet must not run another task.
         let is_read_only = |task_state: &TaskState| {
             let kind =
@@ -210,6 +283,7 @@ impl InputHandler<'_> {
             if spec.run.lists_changes || spec.run.per_service {
                 order.start_record(spec, task_state.applied().instances());
             }
+            order.set_kept_failing(&spec.name, task_state.failing.by_query());
         }
         if self.scheduler.only_one_offs {
             return order.disable_fallbacks();

@@ -4,6 +4,7 @@ use quorate_cluster::collections::Collect as _;
 
 use super::{TaskError, completion};
 use crate::definition::{Fingerprint, TaskSpec};
+use crate::rollout::failing::KeepPolicy;
 use crate::task::holds::Holds;
 use crate::task::manual::ManualRun;
 use crate::task::outbox::Outbox;
@@ -12,7 +13,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
 use crate::task::task_state::{ChangeKind, Moment, PendingOneOff, ReplacedByReload, RunPhase};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards, preemption};
+use crate::task::{ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, default_guard, gate, guards, preemption};
 
 /// A run that is being canceled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,8 +63,23 @@ impl RequestHandler<'_> {
         Ok(ticket)
     }
 
-    /// Like [`Self::trigger`], and accepts the loss of instances for which a guard trips now.
+    /// Like [`Self::apply_approved`], and also removes the instances of a task that has only kept ones. That must have
+    /// been reported first, because the request may be meant to end a wait whose response has only failing instances.
     pub(crate) fn override_guard(
+        &mut self,
+        task: &str,
+        requested_by: Option<String>,
+        at: Moment,
+    ) -> Result<u64, TaskError> {
+        let ticket = self.apply_approved(task, requested_by, at)?;
+        if let Some(task_state) = self.task_states.get_mut(task).filter(|task_state| task_state.has_only_kept()) {
+            guards::accept_lost_instances(task_state, ticket, self.sources);
+        }
+        Ok(ticket)
+    }
+
+    /// Like [`Self::trigger`], and accepts the losses for which a guard blocks the task now.
+    pub(crate) fn apply_approved(
         &mut self,
         task: &str,
         requested_by: Option<String>,
@@ -72,12 +88,21 @@ impl RequestHandler<'_> {
         let ticket = self.request(task, requested_by, at)?;
         let id = self.task_states.existing_id(task)?;
         let task_state = &mut self.task_states[id];
-        // A request made while no guard is tripped does not override one that trips before a later attempt.
-        if guards::violation(task_state, self.sources).is_some() {
-            let remaining_instances = guards::expected_instances(task_state, self.sources);
-            task_state.requests.guard_override = Some((ticket, AcceptedLoss::Instances(remaining_instances)));
+        // A request does not override a guard that trips only before a later attempt.
+        if guards::instance_violation(task_state, self.sources).is_some() {
+            guards::accept_lost_instances(task_state, ticket, self.sources);
         }
+        default_guard::accept_lost_entries(task_state, self.sources);
         Ok(ticket)
+    }
+
+    /// Makes a task's pending inspection show what an override would remove, if the task has only kept instances.
+    pub(crate) fn preview_override(&mut self, task: &str) {
+        if let Some(task_state) = self.task_states.get_mut(task).filter(|task_state| task_state.has_only_kept())
+            && let Some(one_off) = &mut task_state.one_off
+        {
+            one_off.keep_policy = KeepPolicy::Off;
+        }
     }
 
     /// Requests the run of a plan that an operator confirmed. The task is out of sync until that run succeeds.
@@ -244,6 +269,7 @@ impl RequestHandler<'_> {
             kind,
             trigger,
             manual,
+            keep_policy: KeepPolicy::of(&spec),
             spec: spec.into(),
             requested_by,
             requested_at: at.mono,

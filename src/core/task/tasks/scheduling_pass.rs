@@ -1,6 +1,8 @@
 //! The scheduling pass that follows each input: it expires timers, recomputes obstacles and sync status, starts runs,
 //! and reports changes. A pass visits only the tasks that are dirty or have a due timer.
 
+use std::sync::Arc;
+
 use quorate_proto::MemberId;
 
 use super::completion;
@@ -16,7 +18,10 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, behind};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, Outcome, RunKind, TaskOutput, guards, incremental, keep, preemption, skip};
+use crate::task::{
+    Inputs, Level, ObstacleKind, Outcome, RunKind, TaskOutput, default_guard, failing, guards, incremental, keep,
+    preemption, skip,
+};
 
 /// One pass over the dirty tasks.
 pub(super) struct SchedulingPass<'a> {
@@ -34,6 +39,7 @@ impl SchedulingPass<'_> {
     /// Updates the obstacles and sync status of each dirty task, and starts those that are ready.
     pub(super) fn run(mut self, at: Moment) {
         let mut changed = self.task_states.take_pass_request();
+        self.inputs().update_kept_instances(at);
         changed |= !self.update_chain_inputs(at).is_empty();
         changed |= self.resume_after_outages(at);
         let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
@@ -139,7 +145,7 @@ impl SchedulingPass<'_> {
         } else if !self.scheduler.only_one_offs || self.scheduler.overrides_guards {
             return false;
         } else {
-            let Some(shortage) = guards::shortage_without_baseline(&one_off.spec, self.sources) else { return false };
+            let Some(shortage) = guards::shortage_without_baseline(task_state, self.sources) else { return false };
             self.outbox.drop_one_off(task_state, Outcome::Failure(shortage));
         }
         self.task_states.request_scheduling();
@@ -149,6 +155,7 @@ impl SchedulingPass<'_> {
     /// Starts a ready task. If that would only repeat a canceled run, drops the trigger instead.
     fn start(&mut self, id: TaskStateId, executor: Option<MemberId>, at: Moment) {
         let has_spare_slot = self.scheduler.slots.are_full(self.task_states);
+        let inputs = self.next_inputs(id, at);
         let task_state = &mut self.task_states[id];
         let basis = SyncCheck { sources: self.sources, rules: self.rules }.attempt_basis(
             task_state,
@@ -165,7 +172,7 @@ impl SchedulingPass<'_> {
                 format!("task not run after failover: its latest run was {cancel_message}"),
             );
             task_state.pending = None;
-        } else if let Some(start) = self.scheduler.start(task_state, basis, executor, self.sources, at) {
+        } else if let Some(start) = self.scheduler.start(task_state, basis, inputs, executor, self.sources, at) {
             task_state.run.iter_mut().for_each(|run| run.attempt.has_spare_slot = has_spare_slot);
             let is_destroy = start.kind == RunKind::Destroy;
             if start.instance_changes.is_some() && incremental::adds_all(task_state) {
@@ -179,6 +186,19 @@ impl SchedulingPass<'_> {
             }
             self.outbox.push(TaskOutput::Start(start));
         }
+    }
+
+    /// Returns the inputs of a task's next attempt.
+    fn next_inputs(&self, id: TaskStateId, at: Moment) -> Inputs {
+        let task_state = &self.task_states[id];
+        let mut inputs = self.sources.run_inputs(task_state.next_spec(), task_state.kept_instances());
+        // The placeholder of a speculative plan has applied nothing.
+        if let Some(one_off) = task_state.one_off.as_ref().filter(|one_off| one_off.kind == RunKind::Inspect)
+            && let Some(task_state) = self.task_states.get(&one_off.spec.name)
+        {
+            failing::adjust_plan(&mut inputs, task_state, one_off, self.sources, at.mono);
+        }
+        inputs
     }
 
     /// Updates the inputs and obstacles of the affected tasks after a run starts, or after the list of tasks waiting
@@ -206,6 +226,9 @@ impl SchedulingPass<'_> {
     /// Brings the obstacles of one task up to date. Returns whether they have changed.
     fn update_obstacles(&mut self, id: TaskStateId, at: Moment) -> bool {
         let has_other_conflicts = self.task_states.update(id, |task_state| {
+            if self.scheduler.is_leader() && default_guard::starts_state_check(task_state, self.sources) {
+                self.outbox.push(TaskOutput::CheckState(Arc::clone(&task_state.definition.spec)));
+            }
             task_state.conflicts.update(&task_state.definition.spec, self.sources, self.outbox)
         });
         gate::update(id, self.task_states, self.sources, self.holds, self.scheduler, at) || has_other_conflicts
@@ -290,9 +313,11 @@ impl SchedulingPass<'_> {
 
     /// Propagates inputs along chains. Returns the tasks that were marked as dirty.
     fn update_chain_inputs(&mut self, at: Moment) -> Vec<TaskStateId> {
-        let mut inputs =
-            InputHandler { task_states: self.task_states, sources: self.sources, scheduler: self.scheduler };
-        inputs.update_chain_inputs(ChangeOrigin::Chain, at)
+        self.inputs().update_chain_inputs(ChangeOrigin::Chain, at)
+    }
+
+    fn inputs(&mut self) -> InputHandler<'_> {
+        InputHandler { task_states: self.task_states, sources: self.sources, scheduler: self.scheduler }
     }
 
     fn gate(&self) -> Gate<'_> {

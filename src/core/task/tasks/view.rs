@@ -282,8 +282,12 @@ impl<'a> TasksView<'a> {
 
     /// How many instances a run removes by overriding the task's guards. `None` if they accept its current inputs.
     pub(crate) fn guarded_removals(self, task: &str) -> Option<usize> {
-        self.guard_violation(task)?;
-        Some(guards::removed_count(self.task_states.get(task)?, self.sources))
+        guards::removed_count(self.task_states.get(task)?, self.sources)
+    }
+
+    /// Whether an override has ended the wait of one of a task's queries, and the response has not arrived yet.
+    pub(crate) fn expects_response(self, task: &str) -> bool {
+        self.task_states.get(task).is_some_and(|task_state| self.sources.expects_response(task_state))
     }
 
     /// The loss of instances that an operator accepted for the next attempt.

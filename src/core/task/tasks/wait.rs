@@ -123,7 +123,12 @@ impl WaitHandler<'_> {
                 located: located
                     .map(|(instance, presence, is_listed)| (instance.clone(), presence, is_listed))
                     .collect(),
-                kept_failing: self.sources.order.kept_failing(&facts.spec.name).collect_set(),
+                kept_failing: self
+                    .sources
+                    .order
+                    .kept_failing(&facts.spec.name)
+                    .chain(task_state.failing.names().iter().copied())
+                    .collect_set(),
                 departed: waits.departed(&name, &queries),
                 other_presence: device.presence(|_| false, &[]),
                 queries: queries.into_iter().cloned().collect(),
@@ -221,10 +226,11 @@ impl WaitHandler<'_> {
         let results = queries.iter().filter_map(|query| self.sources.latest_result(spec, query));
         let current_instances = results.flat_map(|result| result.data.instances());
 
+        let kept = task_state.failing.by_query().values().flatten();
         // Instances from a `module_input` do not put a task out of sync, so they are compared here.
         let has_inputs = queries.iter().all(|query| watched_queries.contains(query))
             || applied.inputs_taken_at().is_some()
-                && routing_field_set(applied.instances()) == routing_field_set(current_instances.clone());
+                && routing_field_set(applied.instances()) == routing_field_set(current_instances.clone().chain(kept));
         let is_in_sync = applied.difference().is_none() && order.deferred(task_state.name()).is_empty();
         let mut facts = TaskWaitInfo {
             spec,
@@ -236,7 +242,8 @@ impl WaitHandler<'_> {
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
             is_incomplete: task_state.conflicts.obstacle().is_some()
-                || order.service_failures(task_state.name()).is_some(),
+                || order.service_failures(task_state.name()).is_some()
+                || task_state.has_only_kept(),
             may_have_diverged: self.may_have_diverged(task_state),
             is_untriggered: is_in_sync && !has_inputs,
             inputs_captured_at: applied.inputs_taken_at(),

@@ -23,7 +23,10 @@ pub(super) fn service(name: &str) -> Query {
 
 pub(super) fn instances(ids: &[&str]) -> Data {
     Data::Services(
-        ids.iter().map(|id| Instance { id: (*id).to_owned(), ..Instance::default() }).collect::<Vec<_>>().into(),
+        ids.iter()
+            .map(|id| Instance { id: (*id).to_owned(), status: "passing".to_owned(), ..Instance::default() })
+            .collect::<Vec<_>>()
+            .into(),
     )
 }
 

@@ -32,7 +32,10 @@ impl World {
     fn check_says(&mut self, revision: u64) {
         self.data(
             &service("web"),
-            Data::Services(vec![Instance { id: "w1".to_owned(), revision, ..Instance::default() }].into()),
+            Data::Services(
+                vec![Instance { id: "w1".to_owned(), revision, status: "passing".to_owned(), ..Instance::default() }]
+                    .into(),
+            ),
         );
     }
 

@@ -5,7 +5,7 @@ use super::super::request::Scope;
 use super::*;
 
 fn service(entries: &Value) -> Vec<Instance> {
-    parse_instances(entries.to_string().as_bytes(), false).unwrap()
+    parse_instances(entries.to_string().as_bytes(), "", false, false).unwrap()
 }
 
 fn entry(node: &str, id: &str, checks: &Value) -> Value {
@@ -47,12 +47,44 @@ fn the_weight_follows_the_status_and_replaces_a_registered_one() {
         let mut entry = entry("n", "i", &json!([{"CheckID": "c", "Status": status}]));
         entry["Service"]["Weights"] = weights;
         entry["Service"]["Meta"] = json!({"weight": "registered"});
-        parse_instances(json!([entry]).to_string().as_bytes(), is_requested).unwrap()[0].meta["weight"].clone()
+        parse_instances(json!([entry]).to_string().as_bytes(), "", false, is_requested).unwrap()[0].meta["weight"]
+            .clone()
     };
     let weights = json!({"Passing": 95, "Warning": 3});
     assert_eq!(["passing", "warning", "critical"].map(|it| weight(weights.clone(), it, true)), ["95", "3", "0"]);
     assert_eq!(weight(Value::Null, "passing", true), "1");
     assert_eq!(weight(weights, "passing", false), "registered");
+}
+
+#[test]
+fn an_instance_is_failing_if_only_its_health_keeps_it_from_being_selected() {
+    let check = |status: &str| json!({"CheckID": status, "Status": status});
+    let entries = json!([
+        entry("n", "critical", &json!([check("warning"), check("critical")])),
+        entry("n", "maintenance", &json!([{"CheckID": "_node_maintenance", "Status": "critical"}])),
+        entry("n", "passing", &json!([check("passing")])),
+        entry("n", "unchecked", &json!([])),
+        entry("n", "warning", &json!([check("passing"), check("warning")])),
+    ]);
+    for (filter, only_passing, expected) in [
+        ("", true, "(critical) passing unchecked (warning)"),
+        ("Checks.Status != critical", true, "(critical) passing (warning)"),
+        ("Checks.Status != critical", false, "(critical) passing warning"),
+        ("not Checks.Status == warning", false, "(critical) maintenance passing unchecked (warning)"),
+        ("Checks.Status == critical", false, "critical maintenance"),
+    ] {
+        let instances = parse_instances(entries.to_string().as_bytes(), filter, only_passing, false).unwrap();
+        let show = |one: Instance| if one.is_failing { format!("({})", one.id) } else { one.id };
+        assert_eq!(instances.into_iter().map(show).collect::<Vec<_>>().join(" "), expected, "{filter}");
+    }
+}
+
+#[test]
+fn a_failing_instance_has_its_passing_weight_and_no_revision() {
+    let mut entry = entry("n", "i", &json!([{"CheckID": "c", "Status": "critical", "Output": "timeout"}]));
+    entry["Service"]["Weights"] = json!({"Passing": 95, "Warning": 3});
+    let instance = parse_instances(json!([entry]).to_string().as_bytes(), "", true, true).unwrap().remove(0);
+    assert_eq!((instance.status.as_str(), instance.meta["weight"].as_str(), instance.revision), ("critical", "95", 0));
 }
 
 #[test]
@@ -71,11 +103,11 @@ fn instances_are_sorted_and_check_output_changes_the_revision() {
 fn null_and_empty_values_are_equivalent() {
     let plain =
         json!([{"Node": {"Node": "n", "Meta": null}, "Service": {"Tags": null, "ModifyIndex": 5}, "Checks": null}]);
-    let mut streamed =
+    let mut other =
         json!([{"Node": {"Node": "n", "Meta": {}}, "Service": {"Tags": [], "Proxy": {}, "ModifyIndex": 5}}]);
-    assert_eq!(service(&plain), service(&streamed));
-    streamed[0]["Service"]["ModifyIndex"] = json!(6);
-    assert_ne!(service(&plain), service(&streamed));
+    assert_eq!(service(&plain), service(&other));
+    other[0]["Service"]["ModifyIndex"] = json!(6);
+    assert_ne!(service(&plain), service(&other));
 }
 
 #[test]
@@ -122,6 +154,6 @@ fn bad_text_is_refused() {
     let leader = parse(&Endpoint::LOCAL_LEADER, 200, b"\"\"");
     assert_eq!(leader, Ok(Content::Leader(false)));
     for body in ["", "{}", "[{}]", "[1]", "[{\"Node\":{},\"Service\":{\"Port\":\"x\"}}]"] {
-        assert!(parse_instances(body.as_bytes(), false).is_err(), "{body}");
+        assert!(parse_instances(body.as_bytes(), "", false, false).is_err(), "{body}");
     }
 }

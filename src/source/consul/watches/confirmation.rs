@@ -2,22 +2,18 @@
 //!
 //! - An empty response, or a regexp-matched service that lost all its instances, is reread after a delay, and its
 //!   datacenter must have a leader. The delay is longer if the datacenter recently failed or its index went backward.
+//!   Failing instances do not count here.
 //! - A regexp query merges many responses, but never ones from before and after a failure. When its result shrinks, it
 //!   briefly waits for its other services, because a lost node changes them all at once.
-//! - A stream can retain the permissions that it started with, and so miss entries that a server returns. A server must
-//!   confirm its losses.
 
 use std::time::Duration;
 
-use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
 
 use super::{INTERVAL_MIN, Watches};
-use crate::consul::acl::Permission;
-use crate::consul::client::Reply;
 use crate::consul::error::ConsulError;
-use crate::consul::permissions::Baseline;
+use crate::consul::permissions::{Baseline, has_shrunk, selected_count};
 use crate::consul::plan::{self, Kind};
 use crate::consul::request::Endpoint;
 use crate::consul::response::Content;
@@ -88,7 +84,7 @@ impl Watches {
         let was_unstable = self.is_unstable(plan::datacenter(query), now);
         let (baseline, settle_delay) =
             (self.queries.baseline(query), if was_unstable { UNSTABLE_SETTLE_DELAY } else { SETTLE_DELAY });
-        if data.is_empty() {
+        if selected_count(data) == 0 {
             return (!baseline.is_empty()).then(|| (settle_delay, self.sources(query)));
         }
         let ConsulQuery::Services(regexp) = query else { return None };
@@ -100,20 +96,13 @@ impl Watches {
             })
         };
         let outdated = sources.iter().filter(is_outdated).cloned();
-        let lost_entry_permissions = baseline.permissions_for_lost_entries(data)?.into_iter();
-        let service_endpoint = |permission| {
-            if let Permission::Service(name) = permission {
-                Some(Endpoint::for_regexp_match(regexp, &name))
-            } else {
-                None
-            }
-        };
-        let emptied_services: Vec<Endpoint> = lost_entry_permissions.filter_map(service_endpoint).collect();
+        let emptied_services: Vec<Endpoint> =
+            baseline.emptied_services(data).iter().map(|name| Endpoint::for_regexp_match(regexp, name)).collect();
         if !emptied_services.is_empty() {
             return Some((settle_delay, outdated.chain(emptied_services).chain([plan::catalog(query)]).collect()));
         }
         let has_multiple_services = sources.iter().filter(|it| plan::is_query_specific(it)).count() > 1;
-        let has_shrunk = matches!(&baseline, Baseline::LastResponse(old) if data.len() < old.len());
+        let has_shrunk = matches!(&baseline, Baseline::LastResponse(old) if has_shrunk(old, data));
         (has_multiple_services && has_shrunk).then(|| (COALESCE_DELAY, outdated.collect()))
     }
 
@@ -163,26 +152,5 @@ impl Watches {
         let check = self.endpoints.get(&plan::leader(query))?;
         let is_leaderless = check.response.content == Some(Content::Leader(false));
         check.failures.error.clone().or(is_leaderless.then_some(ConsulError::Leaderless))
-    }
-
-    /// Whether a streamed response is missing an instance from the previous response.
-    pub(super) fn is_streamed_loss(&self, endpoint: &Endpoint, reply: &Reply) -> bool {
-        // Through a proxy, a request without an index may also reach the stream. Retrying would then loop forever.
-        let was_blocking =
-            self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking());
-        match (self.content(endpoint), &reply.content) {
-            (Some(Content::Service(old)), Content::Service(new)) if reply.is_streamed && was_blocking => {
-                let new_ids = new.iter().map(|it| (&it.node, &it.id)).collect_set();
-                old.iter().any(|it| !new_ids.contains(&(&it.node, &it.id)))
-            }
-            _ => false,
-        }
-    }
-
-    /// Retries immediately without an index, so that a server handles the request.
-    pub(super) fn query_server(&mut self, endpoint: &Endpoint, now: Duration) {
-        let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
-        (endpoint_state.request.request_id, endpoint_state.request.omit_index) = (None, true);
-        self.schedule.set_due(endpoint, endpoint_state, Some(now));
     }
 }

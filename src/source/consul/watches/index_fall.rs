@@ -2,7 +2,10 @@
 //!
 //! Consul's agents register their services again within minutes, one by one. An index that has grown past the old one by
 //! then proves nothing, so a fall in any response concerns all service and catalog queries of its datacenter. The index
-//! of a KV query also falls when a key is deleted, so it is ignored.
+//! of a KV query also falls when a key is deleted, so it starts no wait.
+//!
+//! The index of a response also falls when it becomes empty because its last instance is renamed, or its parent prefix
+//! is deleted. So the fall of an empty response counts only if a second request shows that Consul's own index fell too.
 //!
 //! A server that restarts with its data responds with old states while it replays its log. So no response counts for a
 //! few seconds after a fall.
@@ -12,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::definition::Data;
-use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
 
 use super::{Output, Watches};
 use crate::UNSTABLE_SETTLE_DELAY;
@@ -20,6 +23,7 @@ use crate::consul::client::Reply;
 use crate::consul::error::ConsulError;
 use crate::consul::plan;
 use crate::consul::request::Endpoint;
+use crate::consul::response::Content;
 
 /// How long a query waits for its entries. [`ConsulError::IndexFell`] states this time.
 const RETURN_WAIT: Duration = Duration::from_mins(5);
@@ -50,19 +54,61 @@ impl AwaitedQueries {
 }
 
 impl Watches {
-    /// Records a server's index, and returns whether it is below the previous one, even that of a previous leader.
+    /// Returns the response to handle, or `None` while another index is read to confirm its fall.
+    pub(super) fn confirm_fall(
+        &mut self,
+        endpoint: &Endpoint,
+        reply: Result<Reply, ConsulError>,
+    ) -> Option<Result<Reply, ConsulError>> {
+        let previous = self.previous_index(endpoint);
+        let endpoint_state = self.endpoints.get_mut(endpoint)?;
+        let previous = previous.max(endpoint_state.response.index);
+        if let Some(suspect) = endpoint_state.request.suspect_reply.take() {
+            if reply.is_ok_and(|confirming| confirming.index >= previous) {
+                (endpoint_state.response.index, endpoint_state.response.server_index) = (0, 0);
+                for query in self.queries.readers.get(endpoint).into_iter().flatten() {
+                    if let Some(names) =
+                        self.queries.baselines.get_mut(query).filter(|_| index_endpoint(query) == *endpoint)
+                    {
+                        Arc::make_mut(names).index = 0;
+                    }
+                }
+            }
+            return Some(Ok(suspect));
+        }
+        let is_suspect = |reply: &Reply| (1..previous).contains(&reply.index) && reply.content.entry_count() == 0;
+        if !reply.as_ref().is_ok_and(is_suspect) {
+            return Some(reply);
+        }
+        let Some(confirming) = confirming_endpoint(endpoint, endpoint_state.response.content.as_ref()) else {
+            return Some(reply);
+        };
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+        endpoint_state.request.request_id = Some(ticket);
+        endpoint_state.request.suspect_reply = reply.ok();
+        self.tickets.insert(ticket, (endpoint.clone(), endpoint_state.kind));
+        self.outputs.push_back(Output::Request { ticket, endpoint: confirming, blocking: None });
+        None
+    }
+
+    /// Records a response's index, and returns whether it fell.
     pub(super) fn record_index(&mut self, endpoint: &Endpoint, reply: &Reply) -> bool {
-        // A stream's index covers only its own view.
-        if reply.is_streamed || reply.index == 0 || matches!(endpoint, Endpoint::Kv(_)) {
+        if reply.index == 0 || matches!(endpoint, Endpoint::Kv(_)) {
             return false;
         }
+        let previous = self.previous_index(endpoint);
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return false };
-        let previous = std::mem::replace(&mut endpoint_state.response.server_index, reply.index);
-        let is_below_stored = |query: &ConsulQuery| {
-            self.queries.baselines.get(query).is_some_and(|names| reply.index < names.index)
-                && index_endpoint(query) == *endpoint
-        };
-        reply.index < previous || self.queries.readers.get(endpoint).into_iter().flatten().any(is_below_stored)
+        endpoint_state.response.server_index = reply.index;
+        reply.index < previous
+    }
+
+    /// Returns the index that an endpoint had before, even under a previous leader.
+    fn previous_index(&self, endpoint: &Endpoint) -> u64 {
+        let stored = self.queries.readers.get(endpoint).into_iter().flatten().filter_map(|query| {
+            self.queries.baselines.get(query).filter(|_| index_endpoint(query) == *endpoint).map(|names| names.index)
+        });
+        stored.chain(self.endpoints.get(endpoint).map(|state| state.response.server_index)).max().unwrap_or_default()
     }
 
     /// Returns the index to store with a query's result.
@@ -70,7 +116,7 @@ impl Watches {
         self.endpoints.get(&index_endpoint(query)).map_or(0, |endpoint_state| endpoint_state.response.server_index)
     }
 
-    /// Reads all service and catalog queries of a datacenter again, and starts their waits.
+    /// Reads all queries of a datacenter again, and starts the waits of its service and catalog queries.
     pub(super) fn handle_index_fall(&mut self, datacenter: &str, now: Duration) {
         // The other indexes show the same fall.
         for (_, endpoint_state) in
@@ -79,8 +125,7 @@ impl Watches {
             endpoint_state.response.server_index = 0;
             endpoint_state.response.changed_in_gap_at = Some(now);
         }
-        let is_affected =
-            |query: &&ConsulQuery| !matches!(query, ConsulQuery::Kv(_)) && plan::datacenter(query) == datacenter;
+        let is_affected = |query: &&ConsulQuery| plan::datacenter(query) == datacenter;
         for query in self.queries.compiled.keys().filter(is_affected).cloned().collect::<Vec<_>>() {
             if let Some(names) = self.queries.baselines.get_mut(&query) {
                 Arc::make_mut(names).index = 0;
@@ -89,11 +134,13 @@ impl Watches {
                 .states
                 .entry(query.clone())
                 .and_modify(|query_state| query_state.inconsistent_since = Some(now + UNSTABLE_SETTLE_DELAY));
-            self.queries
-                .awaited
-                .0
-                .entry(query.clone())
-                .or_insert(Wait { until: now + RETURN_WAIT, is_withheld: false });
+            if !matches!(query, ConsulQuery::Kv(_)) {
+                self.queries
+                    .awaited
+                    .0
+                    .entry(query.clone())
+                    .or_insert(Wait { until: now + RETURN_WAIT, is_withheld: false });
+            }
             self.discard_withheld(&query);
             self.evaluate(&query, now);
         }
@@ -101,7 +148,7 @@ impl Watches {
 
     /// Whether a query's result must wait for entries to return. A complete result ends the wait.
     pub(super) fn awaits_lost_entries(&mut self, query: &ConsulQuery, data: &Data) -> bool {
-        let is_incomplete = self.queries.awaited.0.contains_key(query) && self.has_lost_entries(query, data);
+        let is_incomplete = self.queries.awaited.0.contains_key(query) && self.queries.baseline(query).exceeds(data);
         let Some(wait) = self.queries.awaited.0.get_mut(query).filter(|_| is_incomplete) else {
             self.queries.faults_changed |= self.queries.awaited.0.remove(query).is_some_and(|wait| wait.is_withheld);
             return false;
@@ -114,13 +161,15 @@ impl Watches {
         true
     }
 
-    fn has_lost_entries(&self, query: &ConsulQuery, data: &Data) -> bool {
-        let emptied = self.queries.states.get(query).and_then(|query_state| query_state.emptied.as_ref());
-        match emptied.filter(|emptied| !emptied.failing.is_empty()) {
-            // The result was already empty, so only its failing instances can be missing.
-            Some(emptied) => !emptied.failing.is_subset(&self.failing_instances(query, data)),
-            None => self.queries.baseline(query).exceeds(data),
+    /// Accepts the losses of these queries, and publishes their results even if they are unchanged.
+    pub(in crate::consul) fn stop_awaiting(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
+        for query in queries {
+            let Some(query_state) = self.queries.states.get_mut(query) else { continue };
+            query_state.must_publish = true;
+            self.queries.faults_changed |= self.queries.awaited.0.remove(query).is_some();
+            self.evaluate(query, now);
         }
+        self.handle_timeout(now);
     }
 
     /// Accepts the losses of the queries that have waited long enough.
@@ -130,6 +179,20 @@ impl Watches {
             self.queries.faults_changed = true;
             self.evaluate(&query, now);
         }
+    }
+}
+
+/// Returns the endpoint whose index grows with any removal that empties `endpoint`: the catalog for a service, and a
+/// lost key for a prefix.
+fn confirming_endpoint(endpoint: &Endpoint, previous: Option<&Content>) -> Option<Endpoint> {
+    match (endpoint, previous) {
+        (Endpoint::Service { scope, .. }, _) => {
+            Some(Endpoint::Catalog { scope: scope.clone(), node_meta: BTreeMap::new() })
+        }
+        (Endpoint::Kv(query), Some(Content::Kv(pairs))) if query.recurse => {
+            Some(Endpoint::Kv(KvQuery { path: pairs.keys().next()?.clone(), recurse: false, ..query.clone() }))
+        }
+        _ => None,
     }
 }
 

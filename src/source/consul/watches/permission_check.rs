@@ -254,7 +254,6 @@ impl Watches {
         let Some(compiled) = self.queries.compiled.get(query) else { return Vec::new() };
         let mut endpoints = plan::data_endpoints(query, compiled, |endpoint| self.content(endpoint));
         endpoints.extend(matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query)));
-        endpoints.extend(self.unfiltered_endpoints(query));
         endpoints
     }
 }

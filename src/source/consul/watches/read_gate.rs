@@ -24,10 +24,7 @@ impl<'a> ReadGate<'a> {
         };
         let watches = self.watches;
         let is_failing = |watch: &Endpoint| watches.endpoints.get(watch).is_some_and(|it| it.failures.is_transient());
-        // Where services are watched individually, a read follows the watch of its service.
-        let is_shared = || watches.endpoints.contains_key(&Endpoint::Checks(scope.clone()));
-        let is_open =
-            || !is_shared() || watches.has_active_watches(scope) && !plan::sentinels(scope).iter().all(is_failing);
+        let is_open = || watches.has_active_watches(scope) && !plan::sentinels(scope).iter().all(is_failing);
         *self.scopes.entry(scope).or_insert_with(is_open)
     }
 }

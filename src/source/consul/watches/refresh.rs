@@ -1,6 +1,6 @@
 //! Reads queries again on request, and reports when their data is no older than that request.
 //!
-//! A blocking query proves nothing while it waits: its connection may be dead, or its stream may lag.
+//! A blocking query proves nothing while it waits: its connection may be dead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -7,8 +7,8 @@ use crate::consul::permissions::AclCheckOutcome;
 mod clearance;
 mod confirmation;
 mod connection_limit;
-mod emptied;
 mod isolation;
+mod losses;
 mod namespace;
 mod node_dump;
 mod rate_limit;
@@ -31,9 +31,8 @@ struct Bench {
     from_server: Option<AclCheckOutcome>,
     /// The number of permissions that were sent to a server.
     server_requests: usize,
-    /// The response to every read without health and filter, and their number.
-    registered: Vec<Instance>,
-    unfiltered_reads: usize,
+    /// The index of every response that confirms a fall.
+    confirming_index: u64,
     /// What came with the latest result.
     info: ResponseInfo,
 }
@@ -83,7 +82,7 @@ impl Bench {
 
     fn with(single_max: impl Into<Option<usize>>, queries: &[ConsulQuery]) -> Self {
         let mut bench = Self {
-            watches: Watches::new(single_max.into(), String::new(), 1),
+            watches: Watches::new(&Settings { watch_connections: single_max.into(), ..Settings::default() }, 1),
             now: Duration::from_secs(1),
             out: BTreeMap::new(),
             waits: BTreeMap::new(),
@@ -93,8 +92,7 @@ impl Bench {
             hanging: None,
             from_server: None,
             server_requests: 0,
-            registered: Vec::new(),
-            unfiltered_reads: 0,
+            confirming_index: 0,
             info: ResponseInfo::default(),
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
@@ -105,10 +103,10 @@ impl Bench {
     fn drain(&mut self) {
         while let Some(output) = self.watches.poll_output() {
             match output {
-                Output::Request { ticket, endpoint, .. } if endpoint.unfiltered().as_ref() == Some(&endpoint) => {
-                    self.unfiltered_reads += 1;
-                    let reply = Reply::new(0, Content::Service(self.registered.clone().into()));
-                    self.watches.handle_reply(ticket, Ok(reply), self.now);
+                Output::Request { ticket, endpoint, .. }
+                    if self.watches.tickets.get(&ticket).is_some_and(|(suspect, _)| *suspect != endpoint) =>
+                {
+                    self.watches.handle_reply(ticket, Ok(Reply::new(self.confirming_index, names(&[]))), self.now);
                 }
                 Output::Request { ticket, endpoint, blocking } => {
                     let index = blocking.map(|it| it.index);
@@ -318,10 +316,10 @@ fn an_empty_response_from_a_restarted_consul_is_not_accepted_immediately() {
     }
     assert_eq!(bench.news(), [], "four seconds are not enough");
     bench.pass(1000);
-    bench.reply(&at(&web), Ok((9, instances(&["b"]))));
+    bench.reply(&at(&web), Ok((9, instances(&["a", "b"]))));
     assert_eq!(
-        bench.serve_content(9, &instances(&["b"])),
-        [(web, 1)],
+        bench.serve_content(9, &instances(&["a", "b"])),
+        [(web, 2)],
         "it came back before the emptiness was believed"
     );
 }

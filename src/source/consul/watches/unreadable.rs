@@ -1,7 +1,7 @@
 //! Handles services that match a regexp but cannot be read.
 //!
-//! Consul registers any name, but rejects some in a request path, for example a name with a no-break space. No run can
-//! ever have received such a service, so the regexp query skips it.
+//! Consul registers any name, but rejects some in a request path, for example a name with a no-break space, and
+//! redirects others. No run can ever have received such a service, so the regexp query skips it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,8 +21,10 @@ use crate::consul::response::Content;
 impl Watches {
     /// Whether the error is due to the name of a service, and no query loses anything without that service.
     pub(super) fn is_unreadable(&self, endpoint: &Endpoint, error: &ConsulError) -> bool {
-        let (Endpoint::Service { name, .. }, ConsulError::Response { status: 301 | 400 | 404 | 414, .. }) =
-            (endpoint, error)
+        let (
+            Endpoint::Service { name, .. },
+            ConsulError::Response { status: 301 | 400 | 404 | 414, .. } | ConsulError::Query(_),
+        ) = (endpoint, error)
         else {
             return false;
         };

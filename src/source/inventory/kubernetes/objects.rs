@@ -109,6 +109,7 @@ impl Objects {
                     address,
                     node: &endpoint.node_name,
                     is_ready: endpoint.is_ready(),
+                    can_fail: endpoint.conditions.terminating != Some(true),
                     endpoints: &[endpoint],
                 };
                 for port in ports {
@@ -162,6 +163,7 @@ impl Objects {
                             address,
                             node: name,
                             is_ready: node.is_ready() && !node.is_being_deleted() && can_forward,
+                            can_fail: false,
                             endpoints,
                         };
                         collector.add(&backend, port, port.node_port)?;
@@ -195,6 +197,8 @@ struct Backend<'a> {
     address: &'a str,
     node: &'a str,
     is_ready: bool,
+    /// Whether it is failing while it is not ready. A node is not, because it may only have lost its last local pod.
+    can_fail: bool,
     /// The endpoints that the backend depends on. Empty for a node that forwards to the whole cluster.
     endpoints: &'a [&'a Endpoint],
 }
@@ -206,6 +210,7 @@ struct InstanceCollector<'a> {
     port_name: Option<&'a str>,
     instances_by_id: BTreeMap<String, Instance>,
     pods: BTreeSet<PodEndpoint>,
+    never_failing: BTreeSet<String>,
     skipped: BTreeSet<SkippedEntry>,
     /// The services that have a port with another name.
     services_with_other_ports: BTreeSet<String>,
@@ -218,12 +223,15 @@ impl InstanceCollector<'_> {
             self.services_with_other_ports.insert(backend.service.to_owned());
             return Ok(());
         }
-        let Backend { service, address, node, is_ready, endpoints } = *backend;
+        let Backend { service, address, node, is_ready, can_fail, endpoints } = *backend;
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let id = format!("{service}-{address}-{number}-{}", protocol.to_lowercase());
         let pods = endpoints.iter().map(|it| (it.pod(), it.is_ready()));
         let pods = pods.chain(endpoints.is_empty().then_some((None, is_ready)));
         self.pods.extend(pods.map(|(pod, is_ready)| PodEndpoint { instance: id.clone(), pod, is_ready }));
+        if !is_ready && !can_fail {
+            self.never_failing.insert(id.clone());
+        }
         // An endpoint that moves is in two slices for a moment.
         if !is_ready && self.instances_by_id.contains_key(&id) {
             return Ok(());
@@ -260,6 +268,7 @@ impl InstanceCollector<'_> {
         Ok(InstanceList {
             skipped,
             pods: Some(self.pods.into()),
+            never_failing: self.never_failing,
             ..InstanceList::new(self.instances_by_id.into_values().collect())?
         })
     }
@@ -349,6 +358,7 @@ struct TargetRef {
 #[derive(Default, PartialEq, Deserialize)]
 struct EndpointConditions {
     ready: Option<bool>,
+    terminating: Option<bool>,
 }
 
 impl Endpoint {
@@ -479,6 +489,17 @@ mod tests {
     }
 
     #[test]
+    fn a_terminating_pod_never_counts_as_failing() {
+        let endpoints = json!([
+            {"addresses": ["10.1.0.1"], "conditions": {"ready": false}},
+            {"addresses": ["10.1.0.2"], "conditions": {"ready": false, "terminating": true}},
+        ]);
+        let objects = Objects { slices: [("a".to_owned(), slice("a", &endpoints))].into(), ..Objects::default() };
+        let list = objects.instance_list(&Kubernetes::default(), "shop").unwrap();
+        assert_eq!(Vec::from_iter(list.never_failing), ["web-10.1.0.2-80-tcp"]);
+    }
+
+    #[test]
     fn a_node_passes_if_it_is_ready_and_forwards_the_traffic() {
         let mut objects = Objects::default();
         objects.apply(Change::Slice(Event::Set(slice("a", &on_first_node()))));
@@ -501,7 +522,11 @@ mod tests {
             let expected = expected.map(|(number, status)| format!("web-10.0.0.{number}-30080-tcp {status}"));
             assert_eq!(listed(&objects, Some("InternalIP")).unwrap(), expected);
             let settings = Kubernetes { node_address: Some("InternalIP"), ..Kubernetes::default() };
-            let pods = objects.instance_list(&settings, "shop").unwrap().pods.unwrap();
+            let list = objects.instance_list(&settings, "shop").unwrap();
+            assert!(
+                list.instances.iter().all(|node| node.status == "passing" || list.never_failing.contains(&node.id))
+            );
+            let pods = list.pods.unwrap();
             let pods: Vec<_> = pods.iter().map(|it| it.pod.as_deref()).collect();
             assert_eq!(pods, [(policy == "Local").then_some("web-x"), None, None]);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::wait::{name, question};
 use super::*;
 use crate::definition::consul_query::RegexpQuery;
-use crate::definition::{FailedServices, Query, ResponseInfo, hashed_name};
+use crate::definition::{FailedServices, Query};
 use crate::rollout::device::InstanceState;
 use crate::rollout::wait::Goal;
 use crate::task::next::NextAction;
@@ -23,7 +23,7 @@ fn failing_instances_leave_only_while_half_of_their_service_passes() {
     assert_eq!(world.applies(), ["lb: api-1 web-3 web-4"]);
     world.catalog(&["web-4", "api-1"], &["web-1", "web-2", "web-3"]);
     world.catalog(&[], &["web-1", "web-2", "web-3", "web-4", "api-1", "new-1"]);
-    world.pass(10.0 * KEEP_SECONDS);
+    world.pass(KEEP_SECONDS - 1.0);
     assert_eq!((world.applies(), world.reason("lb")), (vec![], None));
     assert_eq!(world.report("lb").services_with_kept_failing, ["api", "web"]);
     assert_eq!(world.notifications, [""; 0]);
@@ -54,10 +54,9 @@ fn a_kept_instance_leaves_after_five_minutes_in_which_another_always_passed() {
 }
 
 #[test]
-fn service_names_are_compared_without_case_and_maintenance_is_not_counted() {
+fn service_names_are_compared_without_case_and_only_registered_instances_count() {
     let mut world = applied(vec![balancer()], &["web-1", "Web-2", "WEB-3", "web-4"]);
-    let in_maintenance = |id| Instance { status: "maintenance".to_owned(), ..passing(id) };
-    world.respond(vec![passing("web-1"), failing("Web-2"), in_maintenance("WEB-3"), in_maintenance("web-4")]);
+    world.catalog(&["web-1"], &["Web-2"]);
     assert_eq!(world.applies(), ["lb: web-1"]);
 }
 
@@ -79,33 +78,126 @@ fn a_kept_instance_is_as_last_applied_and_is_a_pending_removal() {
 }
 
 #[test]
-fn a_kept_instance_leaves_at_once_if_it_is_gone_or_another_gets_its_address() {
+fn a_kept_instance_leaves_at_once_if_it_is_gone_or_another_passes_at_its_address() {
     let at_old_address = |instance| Instance { address: "web-1".to_owned(), ..instance };
     let moved = Instance { port: 9, ..failing("web-1") };
     for (instances, expected) in [
-        (vec![], "lb: web-2"),
-        (vec![Instance { status: "maintenance".to_owned(), ..failing("web-1") }], "lb: web-2"),
-        (vec![moved], "lb: web-2"),
-        (vec![failing("web-1"), at_old_address(passing("api-1"))], "lb: api-1 web-2"),
-        (vec![failing("web-1"), at_old_address(failing("api-1"))], "lb: web-2"),
+        (vec![], &["lb: web-2"][..]),
+        (vec![failing("web-1"), at_old_address(passing("api-1"))], &["lb: api-1 web-2"]),
+        (vec![failing("web-1"), at_old_address(failing("api-1"))], &[]),
+        (vec![moved], &[]),
     ] {
         let mut world = applied(vec![balancer()], &["web-1", "web-2"]);
         world.catalog(&[], &["web-1", "web-2"]);
         world.respond([instances, vec![failing("web-2")]].concat());
-        assert_eq!(world.applies(), [expected]);
+        assert_eq!(world.applies(), expected);
     }
 }
 
 #[test]
-fn an_address_that_was_already_shared_displaces_nothing() {
-    let at_same_address = |instance| Instance { address: "web-1".to_owned(), ..instance };
-    for other in [at_same_address(passing("www-1")), at_same_address(failing("dead-1"))] {
-        let mut world = site(vec![balancer()], 0);
-        world.respond(vec![passing("web-1"), other.clone()]);
-        world.applies();
-        world.respond(vec![failing("web-1"), other]);
-        assert_eq!((world.applies(), world.reason("lb")), (vec![], None));
+fn an_instance_without_a_port_displaces_nothing() {
+    let on_host = |instance| Instance { address: "host".to_owned(), port: 0, ..instance };
+    let mut world = site(vec![balancer()], 0);
+    world.respond(vec![on_host(passing("web-1")), on_host(passing("api-1"))]);
+    world.applies();
+    world.respond(vec![on_host(failing("web-1")), on_host(passing("api-1"))]);
+    assert_eq!((world.applies(), world.reason("lb")), (vec![], None));
+}
+
+#[test]
+fn a_demoted_primary_leaves_as_soon_as_another_passes() {
+    let mut world = site(vec![balancer()], 0);
+    world.catalog(&["db-1"], &["db-2", "db-3"]);
+    world.applies();
+    for (primary, standbys) in [("db-2", ["db-1", "db-3"]), ("db-3", ["db-1", "db-2"])] {
+        world.catalog(&[], &["db-1", "db-2", "db-3"]);
+        assert_eq!(world.applies(), [""; 0]);
+        world.catalog(&[primary], &standbys);
+        assert_eq!(world.applies(), [format!("lb: {primary}")]);
     }
+}
+
+#[test]
+fn the_recent_pool_forgets_its_size_after_five_minutes() {
+    for (wait, expected) in [(KEEP_SECONDS - 1.0, &[][..]), (KEEP_SECONDS, &["lb: web-1"])] {
+        let mut world = applied(vec![balancer()], &["web-1", "web-2", "web-3", "web-4"]);
+        world.catalog(&["web-1", "web-2"], &["web-3", "web-4"]);
+        world.applies();
+        world.pass(wait);
+        world.catalog(&["web-1"], &["web-2", "web-3", "web-4"]);
+        assert_eq!(world.applies(), expected);
+        world.pass(1.0);
+        assert_eq!(world.report("lb").services_with_kept_failing, [""; 0]);
+    }
+}
+
+#[test]
+fn an_earlier_task_retains_what_a_default_task_keeps_until_remove_within_expires() {
+    let mut tasks = vec![on_all_services("fw", false), on_all_services("lb", false)];
+    tasks[0].guards.min_instances = Some(0);
+    tasks[0].run.rollout.remove_within = Some(Duration::from_secs(30));
+    tasks[1].run.rollout.after.insert("fw".into());
+    let mut world = applied(tasks, &["web-1", "api-1"]);
+    world.catalog(&["api-1"], &["web-1"]);
+    world.pass(29.0);
+    assert_eq!((world.applies(), world.reason("fw"), world.reason("lb")), (vec![], None, None));
+    world.pass(1.0);
+    assert_eq!(world.applies(), ["fw: api-1", "lb: api-1 web-1"]);
+}
+
+#[test]
+fn only_the_last_task_of_a_chain_reports_that_it_has_only_kept_instances() {
+    let mut tasks = vec![on_all_services("fw", false), on_all_services("lb", false)];
+    tasks[1].run.rollout.after.insert("fw".into());
+    let mut world = applied(tasks, &["web-1", "web-2"]);
+    world.catalog(&[], &["web-1", "web-2"]);
+    assert_eq!((world.applies(), world.reason("fw"), world.reason("lb")), (vec![], None, Some("guard")));
+    world.tasks.requests().override_guard("lb", None, world.now).unwrap();
+    world.drain();
+    assert_eq!((world.applies().len(), world.reason("fw"), world.reason("lb")), (1, Some("guard"), None));
+}
+
+#[test]
+fn a_task_that_joins_a_chain_or_gets_per_service_under_a_new_leader_keeps_its_instances() {
+    for edited in [behind_firewall(), vec![balancer()]] {
+        let mut world = applied(vec![on_all_services("lb", false)], &["web-1", "api-1"]);
+        world.fail_over(2);
+        world.replace(edited);
+        world.catalog(&["api-1"], &["web-1", "web-2"]);
+        assert_eq!(world.applies().last().unwrap(), "lb: api-1 web-1");
+    }
+}
+
+#[test]
+fn an_attempt_that_began_no_change_does_not_lock_out_a_restarted_instance() {
+    for has_changed_nothing in [false, true] {
+        let mut tasks = behind_firewall();
+        tasks[0].retry.retries = 0;
+        let mut world = applied(tasks, &["web-1", "web-2"]);
+        world.catalog(&["web-2"], &["web-1"]);
+        world.execute();
+        let start = world.started();
+        world.tasks.run(start.run).record_process_exit("a".parse().unwrap(), Some(1), None, world.now.wall);
+        if has_changed_nothing {
+            world.tasks.run(start.run).record_nothing_changed(start.attempt);
+        }
+        world.finish(&start, Outcome::Failure("the plan failed".to_owned()));
+        world.catalog(&["web-1", "web-2"], &[]);
+        assert_eq!(world.starts.iter().any(|start| start.task == "lb"), has_changed_nothing);
+    }
+}
+
+#[test]
+fn an_earlier_task_retains_no_old_address_for_a_task_that_reported_the_service() {
+    let mut world = applied(behind_firewall(), &["web-1", "shop-1", "shop-2"]);
+    world.tasks.requests().trigger("lb", None, world.now).unwrap();
+    world.drain();
+    world.report_failed("Shop");
+    world.respond(vec![passing("web-1"), Instance { port: 9, ..passing("shop-1") }]);
+    let firewall = world.starts.iter().find(|start| start.task == "fw").unwrap();
+    let instances = firewall.inputs.data[&query(false)].instances();
+    let endpoints: Vec<_> = instances.iter().map(|instance| (instance.id.as_str(), instance.port)).collect();
+    assert_eq!(endpoints, [("shop-1", 9), ("shop-2", 80), ("web-1", 80)]);
 }
 
 #[test]
@@ -254,10 +346,7 @@ fn the_history_credits_a_change_to_the_run_that_confirmed_it() {
 #[test]
 fn a_task_that_gets_the_key_while_its_guard_trips_keeps_the_failing_instances() {
     let mut world = applied(vec![on_all_services("lb", false)], &["web-1"]);
-    let failing_names = [hashed_name(&failing("web-1"))].into();
-    let info = ResponseInfo { failing: failing_names, ..ResponseInfo::default() };
-    world.tasks.inputs().handle_data([(query(false), Arc::new(Data::Services(Arc::default())), info)], world.now);
-    world.drain();
+    world.catalog(&[], &["web-1"]);
     assert_eq!(world.reason("lb"), Some("guard"));
     world.replace(vec![balancer()]);
     world.catalog(&[], &["web-1"]);
@@ -347,13 +436,14 @@ fn passing(id: &str) -> Instance {
         id: id.to_owned(),
         name: id.split('-').next().unwrap().to_owned(),
         address: id.to_owned(),
+        port: 80,
         status: "passing".to_owned(),
         ..Instance::default()
     }
 }
 
 fn failing(id: &str) -> Instance {
-    Instance { status: "critical".to_owned(), ..passing(id) }
+    Instance { status: "critical".to_owned(), is_failing: true, ..passing(id) }
 }
 
 impl World {
@@ -363,17 +453,16 @@ impl World {
         );
     }
 
-    /// Responds to both queries, as Consul does with and without `passing`.
+    /// Responds to the queries of tasks with and without `per_service`.
     fn respond(&mut self, mut instances: Vec<Instance>) {
         instances.sort();
-        let passing: Vec<_> = instances.iter().filter(|instance| instance.status == "passing").cloned().collect();
-        self.data(&query(false), Data::Services(passing.into()));
+        self.data(&query(false), Data::Services(instances.clone().into()));
         self.data(&query(true), Data::Services(instances.into()));
     }
 
     /// Finishes all runs successfully. Returns each one's task and instance IDs.
     fn applies(&mut self) -> Vec<String> {
-        self.apply_all().iter().map(|run| run.replace(":0", "").replacen(' ', ": ", 1)).collect()
+        self.apply_all().iter().map(|run| run.replace(":80", "").replacen(' ', ": ", 1)).collect()
     }
 
     /// Finishes the balancer's run with a report of these services.

@@ -70,24 +70,12 @@ fn a_possibly_filtered_response_is_withheld_until_the_acl_cache_expires() {
     for (index, is_filtered, is_held) in [(7, false, true), (8, true, true), (8, false, false)] {
         let (mut bench, web) = watching();
         let content = on_nodes(&["a"]);
-        bench.reply_with(&at(&web), Reply { index, content: content.clone(), is_filtered, is_streamed: false });
+        bench.reply_with(&at(&web), Reply { index, content: content.clone(), is_filtered });
         bench.serve(ACL_CACHE_TTL.as_secs() - 1, &at(&web), index, &content);
         assert_eq!(bench.news().is_empty(), is_held, "{index} {is_filtered}");
         bench.serve(3, &at(&web), index, &content);
         assert_eq!(bench.news().len(), usize::from(is_held), "{index} {is_filtered}");
     }
-}
-
-#[test]
-fn a_lower_streaming_backend_index_is_not_a_restart_and_its_data_is_ignored() {
-    let (mut bench, web) = watching();
-    let streamed = |index, nodes| Reply { index, content: on_nodes(nodes), is_filtered: false, is_streamed: true };
-    bench.reply_with(&at(&web), streamed(5, &["a", "b"]));
-    bench.pass(120);
-    assert_eq!((bench.index(&at(&web)), bench.watches.unstable_at.len()), (Some(5), 0));
-    bench.reply_with(&at(&web), streamed(4, &["a"]));
-    bench.pass(1100);
-    assert_eq!((bench.news(), bench.index(&at(&web))), (vec![], None));
 }
 
 /// A new leader. The last run had instances on two nodes.
@@ -153,7 +141,7 @@ fn a_new_token_does_not_vouch_for_a_response_to_the_old_one() {
 #[test]
 fn a_loss_right_after_a_token_change_is_suspect_even_if_the_old_token_was_limited_too() {
     let (mut bench, web) = watching();
-    let filtered = |index, nodes| Reply { index, content: on_nodes(nodes), is_filtered: true, is_streamed: false };
+    let filtered = |index, nodes| Reply { index, content: on_nodes(nodes), is_filtered: true };
     bench.reply_with(&at(&web), filtered(8, &["a", "b"]));
     bench.pass(120);
     bench.watches.handle_new_credentials(bench.now);
@@ -167,7 +155,7 @@ fn a_loss_right_after_a_token_change_is_suspect_even_if_the_old_token_was_limite
 fn emptied(from_server: Option<AclCheckOutcome>, is_filtered: bool) -> (Bench, ConsulQuery) {
     let (mut bench, web) = watching();
     bench.from_server = from_server;
-    bench.reply_with(&at(&web), Reply { index: 8, content: on_nodes(&[]), is_filtered, is_streamed: false });
+    bench.reply_with(&at(&web), Reply { index: 8, content: on_nodes(&[]), is_filtered });
     (bench, web)
 }
 

@@ -78,3 +78,17 @@ fn a_confirmation_does_not_discard_an_in_flight_retry() {
     bench.reply(&matched("b"), Ok((5, of("b", 3))));
     assert_eq!(serve(&mut bench, 7000, 5, [3; 3]), [9]);
 }
+
+#[test]
+fn a_failed_node_updates_all_regexp_matched_services_at_once() {
+    let mut bench = watching(32);
+    for name in NAMES {
+        let Content::Service(mut instances) = of(name, 2) else { panic!() };
+        Arc::make_mut(&mut instances)[1].is_failing = true;
+        bench.reply(&matched(name), Ok((71, Content::Service(instances))));
+    }
+    assert_eq!(bench.news(), []);
+    bench.pass(150);
+    bench.reply(&Endpoint::LOCAL_LEADER, Ok((0, Content::Leader(true))));
+    assert_eq!(bench.news().len(), 1);
+}
