@@ -30,8 +30,9 @@ def await_leader(site: Site, host: Host) -> None:
 
 
 def runs(site: Site) -> list[Any]:
-    """The finished runs, latest first."""
-    return [run for run in site.api.get("/v1/runs?task=lb&limit=100")["runs"] if run.get("outcome")]
+    """The finished runs, latest first, without the skipped ones, which no agent executed."""
+    listed = site.api.get("/v1/runs?task=lb&limit=100")["runs"]
+    return [run for run in listed if run.get("outcome") and not run.get("skipped")]
 
 
 def install_image(host: Host, has_key: bool) -> None:
