@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use quorate::config::{self, Overrides};
-use test_support::programs::{binary, isolated};
+use test_support::programs::{isolated, quorate_at};
 use test_support::{certificates, quorate};
 
 use super::{code, stderr, stdout};
@@ -179,8 +179,8 @@ fn a_new_machine_gets_the_same_seeds_and_other_agents_as_contacts() {
 #[test]
 fn a_certificate_that_expires_soon_is_renewed_by_any_call() {
     let dir = tempfile::tempdir().unwrap();
-    let mut long_ago = isolated("faketime");
-    long_ago.args(["-f", "-700d"]).arg(binary()).args(["config", "init", "a=10.0.0.1", "-out"]).arg(dir.path());
+    let mut long_ago = quorate_at("-700d");
+    long_ago.args(["config", "init", "a=10.0.0.1", "-out"]).arg(dir.path());
     assert_eq!(code(&long_ago.output().unwrap()), 0);
     let before = files(dir.path());
     init(dir.path(), "");

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use test_support::agent::Agent;
-use test_support::programs::{binary, isolated, stderr};
+use test_support::programs::{quorate_at, stderr};
 use test_support::{Sandbox, eventually};
 
 const BERLIN_RULES: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
@@ -108,10 +108,10 @@ fn a_certificate_without_an_expiry_shows_the_last_second_of_9999() {
     assert_form(&cluster, r#""certificate_expiry":"9999-12-31T23:59:59\.000Z""#);
 }
 
-/// Returns a `quorate` command in this zone, whose clock starts at this local time.
+/// Returns a `quorate` command in this zone, whose clock stands at this local time.
 fn at_time(zone: &str, now: &str) -> std::process::Command {
-    let mut command = isolated("faketime");
-    command.env("TZ", zone).args(["-f", &format!("@{now}")]).arg(binary());
+    let mut command = quorate_at(now);
+    command.env("TZ", zone);
     command
 }
 

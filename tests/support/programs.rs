@@ -72,3 +72,14 @@ pub(crate) fn capture_stdout(command: &mut Command) -> String {
     assert!(output.status.success(), "this test needs {command:?}: {}", stderr(&output));
     stdout(&output).trim().to_owned()
 }
+
+/// A `quorate` command whose wall clock is set with a `FAKETIME` value, such as `2026-03-28 12:00:00` or `-700d`.
+///
+/// The library is loaded directly. The `faketime` program fails if a killed process with its ID left files in /dev/shm.
+pub fn quorate_at(time: &str) -> Command {
+    let library = crate::agent::faketime();
+    assert!(library.exists(), "this test needs {}: install the package faketime", library.display());
+    let mut command = isolated(binary());
+    command.env("LD_PRELOAD", library).envs([("FAKETIME", time), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
+    command
+}
