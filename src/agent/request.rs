@@ -15,7 +15,7 @@ use quorate_core::registry::{self, DefinitionDiff, ReloadDiff};
 use quorate_core::rollout::device::InstanceList;
 use quorate_core::rollout::wait::{self, InstanceLocation, WaitStatus};
 use quorate_core::task::manual::ManualResult;
-use quorate_core::task::{RunId, TaskName};
+use quorate_core::task::{GuardedRemoval, RunId, TaskName};
 use quorate_proto::{Epoch, MemberId};
 use quorate_report::tasks_snapshot::TasksSnapshot;
 use quorate_run::plans::{PlanDetail, PlanView};
@@ -118,6 +118,8 @@ impl_from_response! {
     Option<Arc<Pause>>: ChangeResponse::Pause(pause) => pause;
     quorate_core::rollout::Outputs: ChangeResponse::Outputs(outputs) => outputs;
     Result<WaitStatus, wait::WaitError>: ChangeResponse::Wait(status) => status;
+    GuardedRemoval: ChangeResponse::Removal(removal) => removal;
+    Vec<TaskName>: ChangeResponse::Tasks(tasks) => tasks;
     InstanceList: ChangeResponse::Instances(list) => list;
     Result<Vec<InstanceLocation>, wait::WaitError>: ChangeResponse::Locations(locations) => locations;
     Result<Box<quorate_core::task::explain::KnownInstances>, wait::WaitError>: ChangeResponse::KnownInstances(known) => known;

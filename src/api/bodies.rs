@@ -68,7 +68,7 @@ pub use self::explanation::{Explanation, InstanceMatchBody, InstanceRun, Instanc
 pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
-pub use self::instances::{TaskInstance, TaskInstances};
+pub use self::instances::{RemovalBody, ServiceTasks, TaskInstance, TaskInstances};
 pub use self::inventories::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, ReplicationFaultBody, WitnessBody};
@@ -443,6 +443,9 @@ pub struct SourceFaultBody {
     /// The datacenters that the queries name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<String>,
+    /// Whether one of the queries names no datacenter.
+    #[serde(default)]
+    pub default_datacenter: bool,
     /// When the queries started failing, RFC 3339.
     pub since: String,
 }
@@ -594,6 +597,9 @@ pub struct Progress {
 pub struct Activity {
     /// `idle`, `buffering`, `running`, `retrying` or `waiting`.
     pub state: OpenEnum<ActivityState>,
+    /// The ID of the task's current run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<String>,
     /// For `running`: the start time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]

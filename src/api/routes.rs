@@ -147,6 +147,7 @@ routes! {
                 "Returns 409 while a guard blocks the task, unless the request overrides it. With \
                  `guard_mode = \"keep\"`, the run also has the missing instances.")
             .flag("override_guard", "Apply the loss for which the task's guard trips, and end a wait for entries that Consul lost.")
+            .text("removal", "With override_guard: the ID from `GET /v1/tasks/{name}/removal`. Returns 409 if the removal has changed.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
@@ -166,6 +167,7 @@ routes! {
                  the run start a new one. Returns once a majority has stored the request, without waiting for \
                  the run to exit.")
             .flag("force", "Send SIGKILL immediately.")
+            .query("run_id", json!({"type": "string", "format": "uuid"}), "Cancel only this run. Returns 409 if it is not running.")
             .responds::<Cancelled>(202, "The request was committed; the run is stopping.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_ALL,
@@ -341,6 +343,16 @@ routes! {
                 "The maximum number of instances to return.")
             .ok::<TaskInstances>()
             .errors(&[404, 500]);
+    GET "/v1/tasks/{name}/removal", GET_REMOVAL => leader async instances::removal, OPERATE_TASK, [slashes, read_timeout] =>
+        describe("showRemoval", "List what overriding a task's guard would remove (not in CTS)")
+            .ok::<crate::bodies::RemovalBody>()
+            .errors(&[404, 500]);
+    GET "/v1/service-tasks" => leader async instances::service_tasks, READ, [read_timeout, never_redirected] =>
+        describe("listServiceTasks", "List the tasks that have a service (not in CTS)")
+            .about("A task has a service if it names it, or if its regexp and filter found it, now or for its latest run.")
+            .text("service", "The service name.").required()
+            .ok::<crate::bodies::ServiceTasks>()
+            .errors(&[400, 500]);
     GET "/v1/tasks/{name}", GET_TASK => leader fn tasks::get, READ_TASK, [slashes, stale] =>
         describe("getTask", "Read a task definition")
             .flag("hcl", "Also return the definition as HCL (not in CTS).")
@@ -429,7 +441,10 @@ routes! {
     // The leadership and the executors.
     POST "/v1/cluster/step-down", STEP_DOWN => leader async cluster::step_down, OPERATE_ALL,
         [audit("cluster.step-down", Details::None)] =>
-        describe("stepDown", "Transfer leadership").ok::<SteppedDown>().errors(&[409]);
+        describe("stepDown", "Transfer leadership")
+            .text("leader", "The ID of the expected leader. Returns 409 if another agent is the leader.")
+            .ok::<SteppedDown>()
+            .errors(&[409]);
     ANY "/v1/cluster/step-down" => leader fn refusal::reject_on_leader, OPERATE_ALL;
     POST "/v1/cluster/transfer-leadership", TRANSFER_LEADERSHIP => leader async cluster::transfer_leadership, OPERATE_ALL,
         [audit("cluster.step-down", Details::Member)] =>
@@ -485,13 +500,16 @@ routes! {
             .about(
                 "No runs start automatically, and runs in progress finish. Run requests return 409 unless \
                  force=true is set. Inspections still work.")
+            .text("paused_since", "The `since` of the expected pause, or empty for none. Returns 409 if it differs.")
             .body::<PauseWanted>()
             .responds::<PauseStatus>(200, "The pause was committed.")
             .errors(&[409]);
     POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_ALL,
         [audit("cluster.resume", Details::None)] =>
         describe("resume", "Resume the cluster and run each triggered task once (not in CTS)")
-            .responds::<PauseStatus>(200, "The cluster is not paused.");
+            .text("paused_since", "The `since` of the expected pause, or empty for none. Returns 409 if it differs.")
+            .responds::<PauseStatus>(200, "The cluster is not paused.")
+            .errors(&[409]);
 
     // Gossip encryption keys.
     GET "/v1/keyring", GET_KEYRING => agent async keyring::list, READ =>

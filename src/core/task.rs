@@ -14,6 +14,7 @@
 //! | [`guards`], [`skip`], [`comparison`] | compare the inputs with those two values: whether a run is blocked or unnecessary, and whether the task is in sync |
 //! | [`failing`] | which failing instances a task has, and so may keep |
 //! | [`default_guard`] | whether a task lost its last instances, keys or catalog services on purpose |
+//! | [`removal`] | what an override of a guard would remove |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
 //! | [`retry_policy`] | when and how a failed task runs again |
@@ -77,6 +78,7 @@ mod outages;
 mod outbox;
 pub mod output;
 pub(crate) mod preemption;
+mod removal;
 pub mod report;
 pub(crate) mod retention;
 mod retry_policy;
@@ -119,6 +121,7 @@ pub use obstacle::{ClearsWhen, FailureNotes, Obstacle, ObstacleKind, RELOAD_COMM
 pub use output::{
     CancelReason, ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes,
 };
+pub use removal::GuardedRemoval;
 pub use report::TaskReport;
 pub use retry_policy::{Backoff, RetryPolicy};
 pub use run_kind::RunKind;

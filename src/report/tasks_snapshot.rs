@@ -79,8 +79,8 @@ pub struct SourceFault {
     pub limit: Option<Limit>,
     /// The queries, for display.
     pub queries: Vec<String>,
-    /// The datacenters that the queries name.
-    pub datacenters: Vec<String>,
+    /// The datacenters of the queries. The name is empty for a query that names none.
+    pub datacenters: BTreeSet<String>,
     /// The time of the first failure.
     pub since: Timestamp,
 }

@@ -53,7 +53,7 @@ pub trait Source: Send + Sync {
     /// Reads these watched queries again, and sends [`Update::Refreshed`] for each after its data. A failure sends nothing.
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: Duration);
 
-    /// Ends the wait for [lost entries](QueryFault::has_lost_entries). Each of these queries then sends its current
+    /// Ends the wait for [lost entries](QueryFault::incomplete_data). Each of these queries then sends its current
     /// result as one that follows a gap, even if it is unchanged or was not waiting.
     fn stop_awaiting(&self, _queries: &BTreeSet<Query>) {}
 

@@ -57,7 +57,7 @@ async fn a_restore_that_loses_a_service_is_withheld_until_the_wait_is_ended() {
     let mut watcher = watch(&consul.settings(), &queries).await;
     snapshot(&consul, "restore", &directory);
     let waits = |watcher: &TestWatcher, query: &ConsulQuery| {
-        watcher.failures.contains(&(query.clone(), ConsulError::IndexFell))
+        watcher.failures.iter().any(|(failed, error)| failed == query && matches!(error, ConsulError::IndexFell(_)))
     };
     watcher.until("the waits", |watcher| queries.iter().all(|query| waits(watcher, query))).await;
     assert_eq!(watcher.told.len(), queries.len());

@@ -395,7 +395,19 @@ fn a_snapshot_restore_in_consul_removes_no_instance_until_an_override() {
     snapshot("restore");
     until("the task waits", || site[0].get("/v1/cluster/tasks").unwrap().body.contains("index went backward"));
     assert_eq!(saved_ids(&site.path().join("device")), ["w1", "w2"]);
-    assert!(site.command(1, &["task", "run", "-override-guard", "-wait", "t"]).status.success());
+    let removal = || site[1].get("/v1/tasks/t/removal").unwrap().json::<Value>();
+    let shown = removal();
+    assert!(shown["entries"][0]["name"] == "w2" && shown["total"] == 1 && shown["ends_wait"] == true, "{shown}");
+    let path = format!("/v1/tasks/t/run?override_guard=true&removal={}", shown["id"].as_str().unwrap());
+    consul.put("catalog/deregister", &json!({"Node": "n2", "ServiceID": "w1"}));
+    until("the removal grows", || removal()["total"] == 2);
+    assert_eq!(site[1].send("POST", &path, None).unwrap().status, 409);
+    register("w1");
+    until("the task still waits, with the first removal", || {
+        removal()["id"] == shown["id"] && removal()["ends_wait"] == true
+    });
+    assert_eq!(site[1].send("POST", &path, None).unwrap().status, 202);
+    assert!(site.command(1, &["task", "wait", "t"]).status.success());
     assert_eq!(saved_ids(&site.path().join("device")), ["w1"]);
     site.end();
 }

@@ -127,7 +127,7 @@ fn a_cancel_carries_its_requester_and_origin() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel?force=true&caller=somebody", "");
     match agent.asked() {
-        Message::Request(Request::Cancel { task, caller, force }, reply) => {
+        Message::Request(Request::Cancel { task, caller, force, .. }, reply) => {
             assert_eq!((task.as_str(), caller.agent.as_str(), force), ("web", "cts-02", true));
             assert!(caller.address.starts_with("127.0.0.1:"), "{caller:?}");
             let report = CancellationReport {

@@ -35,7 +35,8 @@ pub(super) struct Sources {
     /// The watched queries for which no task has created resources. Shared with the sources.
     new_queries: Arc<Mutex<NewQueries>>,
     reports: BTreeMap<SourceId, SourceReport>,
-    faults_reported: bool,
+    /// The faults that the coordinator has, or `None` if they must be reported again.
+    reported_faults: Option<BTreeMap<Query, QueryFault>>,
 }
 
 impl Sources {
@@ -58,7 +59,7 @@ impl Sources {
             watched: BTreeMap::new(),
             new_queries: Arc::default(),
             reports: BTreeMap::new(),
-            faults_reported: false,
+            reported_faults: None,
         };
         sources.set_inventories(&settings.tasks.inventories);
         (sources, receiver)
@@ -140,7 +141,7 @@ impl Sources {
                 .or_insert_with(|| SourceReport { address: address(), ..SourceReport::default() });
         }
         // Report the faults again, in case a task has just started using one of these queries.
-        self.faults_reported = false;
+        self.reported_faults = None;
     }
 
     /// See [`quorate_source::Source::set_baseline`].
@@ -178,7 +179,7 @@ impl Sources {
         self.watched.get(&query.source()).is_some_and(|queries| queries.contains(query))
     }
 
-    /// Returns the queries that fail and why, if a report has changed.
+    /// Returns the queries that fail and why, if they or a report have changed.
     pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, QueryFault>> {
         let mut all_faults = BTreeMap::new();
         for (id, queries) in &self.watched {
@@ -199,11 +200,12 @@ impl Sources {
             };
             if report != *previous {
                 log_changes(id, previous, &report);
-                (*previous, self.faults_reported) = (report, false);
+                *previous = report;
+                self.reported_faults = None;
             }
             all_faults.extend(faults);
         }
-        (!std::mem::replace(&mut self.faults_reported, true)).then_some(all_faults)
+        (self.reported_faults.as_ref() != Some(&all_faults)).then(|| self.reported_faults.insert(all_faults).clone())
     }
 }
 
@@ -255,8 +257,7 @@ fn group_by_message(
             .map_or_else(clock::wall, |fault| fault.since)
     };
     let to_fault = |(summary, (limit, queries)): (String, (Option<Limit>, Vec<&Query>))| {
-        let datacenters = queries.iter().map(|query| query.site().datacenter).filter(|name| !name.is_empty());
-        let datacenters = Vec::from_iter(datacenters.collect_set());
+        let datacenters = queries.iter().map(|query| query.site().datacenter).collect_set();
         let queries: Vec<String> = queries.iter().map(ToString::to_string).collect();
         let error = if error_detail.is_empty() { summary.clone() } else { format!("{summary}: {error_detail}") };
         SourceFault { since: failing_since(&error, &queries), error, summary, limit, queries, datacenters }

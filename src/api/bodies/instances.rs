@@ -1,8 +1,10 @@
-//! The body with a task's instances.
+//! The bodies about the instances and services that tasks have.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+use super::CauseBody;
 
 /// `GET /v1/tasks/{name}/instances`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,4 +45,30 @@ pub struct TaskInstance {
     pub node: String,
     /// The node's datacenter.
     pub datacenter: String,
+}
+
+/// `GET /v1/tasks/{name}/removal`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RemovalBody {
+    /// The request ID.
+    pub request_id: String,
+    /// Identifies the whole removal, for `POST /v1/tasks/{name}/run?override_guard=true&removal=ID`.
+    pub id: String,
+    /// Up to 20 of the instances, keys and catalog services.
+    pub entries: Vec<CauseBody>,
+    /// The number of all entries, including instances that the leader cannot name after a failover or restart.
+    pub total: usize,
+    /// Whether the override ends a wait for entries that Consul lost, also for other tasks with the same query.
+    pub ends_wait: bool,
+}
+
+/// `GET /v1/service-tasks`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ServiceTasks {
+    /// The request ID.
+    pub request_id: String,
+    /// The names of the tasks that have the service.
+    pub tasks: Vec<String>,
 }

@@ -179,7 +179,7 @@ pub struct RunRequested {
     pub removed_instances: Option<usize>,
 }
 
-/// A change that preceded a run.
+/// A change that preceded a run, or that an override would make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CauseBody {

@@ -10,9 +10,12 @@ use super::time::rfc3339_nanos;
 use crate::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
 use crate::limits;
 
-/// `POST /v1/tasks/{name}/cancel[?force=true]`.
+/// `POST /v1/tasks/{name}/cancel[?force=true][&run_id=ID]`.
 pub(crate) async fn cancel(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let request = Request::Cancel { caller: call.to_caller(), task: call.task()?, force: call.flag("force")? };
+    let parse =
+        |id: String| id.parse().map_err(|_| ApiError::invalid(format!("run_id must be a run's whole ID, not {id:?}")));
+    let run = call.query_param("run_id").map(parse).transpose()?;
+    let request = Request::Cancel { caller: call.to_caller(), task: call.task()?, run, force: call.flag("force")? };
     let report = context.handle.request(request).await?;
     Ok(json(StatusCode::ACCEPTED, &cancelled_body(&report, call.request_id)))
 }
@@ -57,7 +60,7 @@ fn current_run(handle: &Handle, name: &str) -> Option<CurrentRun> {
 /// Cancels the run of a task that was just disabled or deleted, and waits for it to exit, with a timeout. Returns the
 /// canceled run, if any.
 async fn cancel_and_wait(handle: &Handle, call: &Call<'_>, name: &str) -> ApiResult<Option<CurrentRun>> {
-    let request = Request::Cancel { caller: call.to_caller(), task: name.into(), force: false };
+    let request = Request::Cancel { caller: call.to_caller(), task: name.into(), run: None, force: false };
     let report: CancellationReport = match handle.request(request).await {
         // There is no run to cancel.
         Err(AgentRequestError::Rejected(ChangeError::Conflict(_) | ChangeError::Unknown(_))) => return Ok(None),

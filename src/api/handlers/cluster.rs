@@ -307,10 +307,16 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
 
 /// `POST /v1/cluster/step-down`.
 pub(crate) async fn step_down(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let leader = context.cluster.view.observer.to_string();
+    if let Some(shown) = call.query_param("leader").filter(|shown| *shown != leader) {
+        return Err(ApiError::conflict(format!(
+            "the leader has changed from {shown} to {leader}, which did not step down"
+        )));
+    }
     let successor = context.handle.request::<Option<MemberId>>(Request::StepDown).await;
     let successor = successor.map_err(|error| ApiError::from_rejection(StatusCode::CONFLICT, error))?;
-    let (previous_leader, successor) = (context.cluster.view.observer.to_string(), successor.map(|id| id.to_string()));
-    Ok(json(StatusCode::OK, &SteppedDown { former: previous_leader, successor, request_id: call.id() }))
+    let successor = successor.map(|id| id.to_string());
+    Ok(json(StatusCode::OK, &SteppedDown { former: leader, successor, request_id: call.id() }))
 }
 
 /// `POST /v1/cluster/transfer-leadership`.

@@ -31,14 +31,27 @@ pub(crate) fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse 
 /// `POST /v1/cluster/pause`.
 pub(crate) async fn pause(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let (reason, duration) = parse_request(call.body)?;
+    check_shown_pause(context, call)?;
     let pause = context.handle.request(Request::Pause { caller: call.to_caller(), reason, duration }).await?;
     Ok(respond(&TasksSnapshot { pause, ..TasksSnapshot::clone(&context.handle.tasks()) }, None, call))
 }
 
 /// `POST /v1/cluster/resume`.
 pub(crate) async fn resume(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    check_shown_pause(context, call)?;
     let lifted_pause: Option<Arc<Pause>> = context.handle.request(Request::Resume { caller: call.to_caller() }).await?;
     Ok(respond(&context.handle.tasks(), lifted_pause.as_deref(), call))
+}
+
+/// Rejects a request that was confirmed for another pause than the current one.
+fn check_shown_pause(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<()> {
+    let since = context.tasks.pause.as_ref().map_or_default(|pause| rfc3339(pause.since()));
+    if call.query_param("paused_since").is_some_and(|shown| shown != since) {
+        return Err(ApiError::conflict(
+            "the pause has changed since it was shown, so nothing was done. Review it again",
+        ));
+    }
+    Ok(())
 }
 
 fn respond(tasks: &TasksSnapshot, lifted_pause: Option<&Pause>, call: &Call<'_>) -> ApiResponse {

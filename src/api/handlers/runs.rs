@@ -162,18 +162,26 @@ fn base_run_body(
     changes: Option<&InputChanges>,
     roles: &ScopedRoles,
 ) -> RunBody {
-    let cause_body = |cause: &ChangedItem| CauseBody {
-        change: cause.change.into(),
-        kind: cause.kind.as_str().to_owned(),
-        name: cause.name.clone(),
-        address: cause.address.clone().filter(|_| roles.allows_task(Role::Operate, task)),
+    let visible_cause = |cause: &ChangedItem| {
+        let body = cause_body(cause);
+        if roles.allows_task(Role::Operate, task) { body } else { CauseBody { address: None, ..body } }
     };
     RunBody {
         requests: tickets.iter().map(u64::to_string).collect(),
-        causes: changes.iter().flat_map(|it| &it.causes).map(cause_body).collect(),
+        causes: changes.iter().flat_map(|it| &it.causes).map(visible_cause).collect(),
         more_causes: changes.map_or(0, |it| it.omitted_causes),
         changed: changes.map(changed_inputs_body),
         ..RunBody::new(&id.to_string(), task)
+    }
+}
+
+/// Converts a changed item to its body. The address is only for callers with the operate role.
+pub(super) fn cause_body(cause: &ChangedItem) -> CauseBody {
+    CauseBody {
+        change: cause.change.into(),
+        kind: cause.kind.as_str().to_owned(),
+        name: cause.name.clone(),
+        address: cause.address.clone(),
     }
 }
 

@@ -84,7 +84,8 @@ fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {
         error: fault.error.clone(),
         limit_advice: Some(fault.limit.map_or_default(|limit| limit.advice().to_owned())),
         queries: fault.queries.clone(),
-        datacenters: fault.datacenters.clone(),
+        datacenters: fault.datacenters.iter().filter(|name| !name.is_empty()).cloned().collect(),
+        default_datacenter: fault.datacenters.contains(""),
         since: rfc3339(fault.since),
     };
     SourceBody {

@@ -141,12 +141,17 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(StatusCode::ACCEPTED, &Deleted { request_id: call.id(), in_files, runs }))
 }
 
-/// `POST /v1/tasks/{name}/run[?override_guard=true]`, which is not in the CTS API.
+/// `POST /v1/tasks/{name}/run[?override_guard=true[&removal=ID]]`, which is not in the CTS API.
 pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     if !call.flag("override_guard")? {
         return retry(context, call).await;
     }
-    request_run(context, call, Request::OverrideGuard { caller: call.to_caller(), task: call.task()? }).await
+    request_run(
+        context,
+        call,
+        Request::OverrideGuard { caller: call.to_caller(), task: call.task()?, removal: call.query_param("removal") },
+    )
+    .await
 }
 
 /// `POST /v1/tasks/{name}/retry`, which is not in the CTS API.

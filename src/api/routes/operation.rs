@@ -200,6 +200,8 @@ mod tests {
         ("GET", "/v1/tasks/{name}/outputs", "operate task"),
         ("GET", "/v1/tasks/{name}/inputs", "operate task"),
         ("GET", "/v1/tasks/{name}/instances", "operate task"),
+        ("GET", "/v1/tasks/{name}/removal", "operate task"),
+        ("GET", "/v1/service-tasks", "read any"),
         ("POST", "/v1/tasks/{name}/approve", "operate task"),
         ("POST", "/v1/tasks/{name}/deploy", "admin task"),
         ("POST", "/v1/tasks/{name}/rollback", "admin task"),

@@ -102,6 +102,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         name: name.to_owned(),
         status: OpenEnum::parse(status),
         activity: Activity {
+            run: None,
             state: OpenEnum::parse(state),
             since: Some("2026-11-23T04:03:01Z".to_owned()),
             until: Some("2026-11-23T04:03:20Z".to_owned()),

@@ -28,6 +28,7 @@ pub(super) fn render(
 fn an_unreadable_consul_is_reported() {
     let (cluster, now) = sample();
     let fault = |queries: &[&str]| SourceFaultBody {
+        default_datacenter: true,
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
         limit_advice: Some(String::new()),
         queries: queries.iter().map(|query| (*query).to_owned()).collect(),

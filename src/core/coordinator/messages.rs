@@ -34,7 +34,9 @@ use crate::state::holds::Replacement;
 use crate::task::explain::KnownInstances;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
-use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, SeenNames, StartAttempt, TaskError, TaskName};
+use crate::task::{
+    self, GuardedRemoval, Obstacle, Outcome, RunId, SchedulerSettings, SeenNames, StartAttempt, TaskError, TaskName,
+};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,8 +136,11 @@ pub enum Request {
     SetEnabled { caller: Caller, task: TaskName, enabled: bool, run: RunMode },
     /// Run a task. The response does not wait for the run.
     Run { caller: Caller, task: TaskName },
-    /// Like [`Self::Run`], and accept the loss of instances for which the task's guard trips.
-    OverrideGuard { caller: Caller, task: TaskName },
+    /// Like [`Self::Run`], and accept the loss of instances for which the task's guard trips. With a
+    /// [`Removal::id`], the request is rejected if it would remove anything else.
+    OverrideGuard { caller: Caller, task: TaskName, removal: Option<String> },
+    /// Return what [`Self::OverrideGuard`] would remove.
+    ShowRemoval { task: TaskName },
     /// Run Terraform manually for a task. The response waits for the run to finish.
     Manual { caller: Caller, task: TaskName, run: ManualRun },
     /// Report that an operator is about to replace or delete a task's Terraform state. The task need not exist.
@@ -144,8 +149,8 @@ pub enum Request {
     ShowHold { task: TaskName },
     /// Report that a task's Terraform state was deleted, or moved to the task `to`.
     StateRemoved { task: TaskName, to: Option<TaskName> },
-    /// Cancel a task's run. The response does not wait for the run to exit.
-    Cancel { caller: Caller, task: TaskName, force: bool },
+    /// Cancel a task's run, or only the one with this ID. The response does not wait for the run to exit.
+    Cancel { caller: Caller, task: TaskName, run: Option<RunId>, force: bool },
     /// Approve or reject the pending plan, if it has this ID.
     DecidePlan { caller: Caller, task: TaskName, plan: RunId, approved: bool },
     /// Stop or resume assigning new runs to a member.
@@ -181,6 +186,8 @@ pub enum Request {
     Wait(Box<WaitPoll>),
     /// Find the tasks that include an instance, among those that these roles may read.
     Locate(InstanceName, ScopedRoles),
+    /// Find the tasks that have a service, among those that these roles may read.
+    FindService(String, ScopedRoles),
     /// Return what the tasks that match these patterns know about each instance with this name.
     Explain { name: InstanceName, patterns: Vec<String>, roles: ScopedRoles },
     /// Transfer leadership. The response is sent once this agent is no longer the leader.
@@ -235,6 +242,10 @@ pub enum ChangeResponse {
     Inputs(InputsView),
     /// The response to [`Request::ShowInstances`].
     Instances(InstanceList),
+    /// The response to [`Request::ShowRemoval`].
+    Removal(GuardedRemoval),
+    /// The response to [`Request::FindService`].
+    Tasks(Vec<TaskName>),
     /// The response to [`Request::ShowOutputs`].
     Outputs(Outputs),
     /// The response to [`Request::Wait`].
@@ -378,7 +389,11 @@ impl ChangeError {
     /// Returns the error for a run that this obstacle blocks.
     pub(super) fn blocked_by(task: &str, obstacle: &Obstacle) -> Self {
         let may_force = obstacle.kind.waiver() == Waiver::Force;
-        let hint = if may_force { " (or bypass it once with -force; in the API: force=true)" } else { "" };
+        let hint = if may_force {
+            format!(" (or bypass it once with -force, as in `quorate task run -force {task}`; in the API: force=true)")
+        } else {
+            String::new()
+        };
         let opens_at = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
         let window_hint = opens_at.map_or_default(|at| at.strftime(". The window next opens at %F %T UTC").to_string());
         Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{window_hint}{hint}"))

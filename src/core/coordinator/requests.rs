@@ -24,7 +24,7 @@ use super::state::State;
 use super::state::pending_requests::OneOffPurpose;
 use super::workspaces::{renames, state_pushes};
 use super::{ChangeError, ChangeResponse, Output, Plan, Request, RunMode};
-use crate::access::Caller;
+use crate::access::{Caller, Role};
 use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::registry::Source;
@@ -53,7 +53,11 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Create { caller, spec, run } => create(*spec, run, caller, cx),
         Request::Delete { caller, task } => cx.delete(&task, &caller).map(done),
         Request::SetEnabled { caller, task, enabled, run } => set_enabled(task, enabled, run, caller, cx),
-        Request::OverrideGuard { caller, task } => override_guard(task, &caller, cx),
+        Request::OverrideGuard { caller, task, removal } => override_guard(task, removal.as_deref(), &caller, cx),
+        Request::ShowRemoval { task } => {
+            cx.task(&task)?;
+            Ok(Unchanged(ChangeResponse::Removal(cx.state.tasks.view().removal(&task, cx.state.time.moment()))))
+        }
         Request::Run { caller, task } => {
             let ticket = request_run(&task, &caller, cx)?;
             retry_rejected(&task, cx);
@@ -71,8 +75,8 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             renames::record_state_deleted(&task, to.as_ref(), cx);
             Ok(Changed(ChangeResponse::Done))
         }
-        Request::Cancel { caller, task, force } => {
-            Ok(Changed(ChangeResponse::Cancelled(cx.cancel(&task, caller, force)?)))
+        Request::Cancel { caller, task, run, force } => {
+            Ok(Changed(ChangeResponse::Cancelled(cx.cancel(&task, run, caller, force)?)))
         }
         Request::DecidePlan { task, plan, approved: true, .. } if plans::is_from_active_run(&task, plan, cx.state) => {
             Ok(RequestProgress::Busy(task))
@@ -103,6 +107,12 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Wait(query) => Ok(Unchanged(rollout::query_wait(&query, cx.state))),
         Request::Locate(name, roles) => {
             Ok(Unchanged(ChangeResponse::Locations(cx.state.tasks.waits().locate(&name, &roles))))
+        }
+        Request::FindService(service, roles) => {
+            let tasks = cx.state.tasks.view().tasks_with_service(&service);
+            Ok(Unchanged(ChangeResponse::Tasks(
+                tasks.filter(|task| roles.allows_task(Role::Read, task)).cloned().collect(),
+            )))
         }
         Request::Explain { name, patterns, roles } => {
             let known = cx.state.tasks.waits().explain(&name, patterns, roles);
@@ -251,18 +261,31 @@ fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
 
 /// Serves `-override-guard`. If a source withholds a response for lost entries, the request first waits for that response, so
 /// that it covers the loss.
-fn override_guard(task: TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+fn override_guard(
+    task: TaskName,
+    removal: Option<&str>,
+    caller: &Caller,
+    cx: &mut Context<'_>,
+) -> Result<RequestProgress, ChangeError> {
+    cx.task(&task)?;
+    let at = cx.state.time.moment();
+    let tasks = cx.state.tasks.view();
+    if tasks.expects_response(&task) && !tasks.removal(&task, at).ends_wait() {
+        return Ok(RequestProgress::Busy(task));
+    }
+    if removal.is_some_and(|id| !cx.state.tasks.requests().confirm_removal(&task, id, at)) {
+        return Err(ChangeError::Conflict(format!(
+            "the removal has changed since it was shown, so the guard of task '{task}' was not overridden. Review it again"
+        )));
+    }
     let waiting = cx.state.tasks.inputs().end_waits(&task);
     if !waiting.is_empty() {
         info!(task = task.as_str(), by = caller.to_stored(), "ending the wait for the entries that Consul lost");
         cx.state.emit(Output::StopAwaiting(waiting));
-    }
-    if cx.state.tasks.view().expects_response(&task) {
         return Ok(RequestProgress::Busy(task));
     }
-    let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
-    cx.task(&task)?;
-    let ticket = cx.state.tasks.requests().override_guard(&task, Some(caller.to_stored()), cx.state.time.moment())?;
+    let guarded_removals = cx.state.tasks.view().guarded_removals(&task, at);
+    let ticket = cx.state.tasks.requests().override_guard(&task, Some(caller.to_stored()), at)?;
     store_request(&task, ticket, caller, cx);
     retry_rejected(&task, cx);
     Ok(RequestProgress::Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))

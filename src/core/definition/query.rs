@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Data;
 use super::Limit;
 use super::consul_query::ConsulQuery;
 use crate::extensible::is_default;
@@ -155,8 +157,8 @@ pub struct QueryFault {
     pub message: String,
     /// Whether the source responded but may have withheld data. `task accept-hidden` accepts such a response.
     pub may_be_filtered: bool,
-    /// Whether the response is withheld until the entries return that it lost when Consul's index fell.
-    pub has_lost_entries: bool,
+    /// The response that is withheld until the entries return that it lost when Consul's index fell.
+    pub incomplete_data: Option<Arc<Data>>,
     /// The limit that the agent hit, if that is the cause.
     pub limit: Option<Limit>,
 }
@@ -165,13 +167,18 @@ impl QueryFault {
     /// Creates a fault for a source that returned no usable response.
     pub fn new(error: impl fmt::Display) -> Self {
         let message = error.to_string();
-        Self { limit: Limit::of_system_error(&message), message, may_be_filtered: false, has_lost_entries: false }
+        Self { limit: Limit::of_system_error(&message), message, may_be_filtered: false, incomplete_data: None }
+    }
+
+    /// Whether the query waits for the entries that Consul lost.
+    pub fn has_lost_entries(&self) -> bool {
+        self.incomplete_data.is_some()
     }
 
     /// Returns this fault with a prefix before its message.
     #[must_use]
     pub fn prefixed(&self, prefix: impl fmt::Display) -> Self {
-        Self { message: format!("{prefix}: {self}"), ..*self }
+        Self { message: format!("{prefix}: {self}"), ..self.clone() }
     }
 }
 

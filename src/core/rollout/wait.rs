@@ -331,6 +331,7 @@ impl Waits {
         name: &InstanceName,
         tasks: &[TaskWaitInfo<'_>],
         roles: &ScopedRoles,
+        has_service: impl Fn(&str, &str) -> bool,
     ) -> Result<Vec<InstanceLocation>, WaitError> {
         let instance_matches = name.identify(tasks, &self.departures, roles)?;
         name.check_unique(tasks, true, roles)?;
@@ -339,7 +340,7 @@ impl Waits {
             presence: task.presence,
             is_listed: !task.listed.is_empty(),
         };
-        Ok(tasks.iter().filter(|task| instance_matches.is_relevant_to(task)).map(location).collect())
+        Ok(tasks.iter().filter(|task| instance_matches.is_shown_for(task, &has_service)).map(location).collect())
     }
 
     /// Returns the stage of a task whose sources block the wait, or `None` if their responses are fresh enough.

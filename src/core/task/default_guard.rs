@@ -7,6 +7,7 @@
 
 use std::ops::{Index, IndexMut};
 
+use super::SeenNames;
 use super::sources::Sources;
 use super::task_state::TaskState;
 use crate::definition::consul_query::{ConsulQuery, KvQuery};
@@ -142,8 +143,8 @@ fn has_entries(query: &Query, result: &QueryResult, sources: &Sources) -> bool {
     }
 }
 
-/// Counts the keys or services of this kind that were inputs of the task's latest attempt.
-pub(super) fn seen_count(task_state: &TaskState, kind: Kind, sources: &Sources) -> usize {
+/// Returns the names of this kind that were inputs of the task's latest attempt, by query.
+pub(super) fn seen_inputs(task_state: &TaskState, kind: Kind) -> impl Iterator<Item = &(Query, SeenNames)> {
     let definition = &task_state.definition;
     let seen_names = task_state.history.attempts().latest.seen_names.iter();
     let only_triggers = |query: &Query| {
@@ -151,8 +152,12 @@ pub(super) fn seen_count(task_state: &TaskState, kind: Kind, sources: &Sources) 
             && definition.queries.contains(query)
             && !definition.input_queries.contains(query)
     };
-    seen_names
-        .filter(|(query, _)| Kind::of(query) == Some(kind) && !only_triggers(query))
+    seen_names.filter(move |(query, _)| Kind::of(query) == Some(kind) && !only_triggers(query))
+}
+
+/// Counts the keys or services in [`seen_inputs`].
+pub(super) fn seen_count(task_state: &TaskState, kind: Kind, sources: &Sources) -> usize {
+    seen_inputs(task_state, kind)
         .map(|(query, names)| names.keys.len() + names.services.iter().filter(|it| sources.counts(query, it)).count())
         .sum()
 }

@@ -13,7 +13,7 @@ use super::default_guard::{Kind, seen_count};
 use super::sources::Sources;
 use super::task_state::{PendingOneOff, TaskState};
 use super::{AcceptedLoss, Inputs, ObstacleKind};
-use crate::definition::{Data, Instance, Query, TaskSpec, hashed_name};
+use crate::definition::{Data, Instance, Query, QueryResult, hashed_name};
 use crate::rollout::failing::{FailingInstances, KeepPolicy, sort};
 
 /// Returns which failing instances a task keeps now, or `None` while a response is missing.
@@ -23,7 +23,20 @@ pub(super) fn decide(task_state: &TaskState, sources: &Sources, now: Duration) -
         KeepPolicy::WhileNonePasses if is_overridden(task_state, sources) => KeepPolicy::Off,
         policy => policy,
     };
-    decide_for(task_state, spec, &task_state.definition.input_queries, policy, sources, now)
+    let response = |query: &Query| sources.latest_result(spec, query);
+    decide_for(task_state, &task_state.definition.input_queries, &response, policy, sources, now)
+}
+
+/// Returns the hashed names of the failing instances that a task would keep if it had these responses.
+pub(super) fn kept_with<'a>(
+    task_state: &TaskState,
+    response: &impl Fn(&Query) -> Option<&'a QueryResult>,
+    sources: &Sources,
+    now: Duration,
+) -> BTreeSet<u64> {
+    let definition = &task_state.definition;
+    decide_for(task_state, &definition.input_queries, response, KeepPolicy::of(&definition.spec), sources, now)
+        .map_or_default(|decision| decision.names().clone())
 }
 
 /// Whether an override is removing all instances: its run is pending, or has left a plan that awaits approval.
@@ -49,7 +62,8 @@ pub(super) fn adjust_plan(
     if policy == KeepPolicy::of(&definition.spec) && queries == definition.input_queries {
         return;
     }
-    let Some(edited) = decide_for(task_state, spec, &queries, policy, sources, now) else { return };
+    let response = |query: &Query| sources.latest_result(spec, query);
+    let Some(edited) = decide_for(task_state, &queries, &response, policy, sources, now) else { return };
     let is_decided = |instance: &&Instance| {
         let name = hashed_name(instance);
         task_state.failing.names().contains(&name) || edited.names().contains(&name)
@@ -75,17 +89,16 @@ pub(super) fn with_kept<'a>(
     Arc::new(Data::Services(Arc::new(all.into_iter().cloned().collect())))
 }
 
-fn decide_for(
+fn decide_for<'a>(
     task_state: &TaskState,
-    spec: &TaskSpec,
     input_queries: &[Query],
+    response: &impl Fn(&Query) -> Option<&'a QueryResult>,
     policy: KeepPolicy,
     sources: &Sources,
     now: Duration,
 ) -> Option<FailingInstances> {
     let queries = input_queries.iter().filter(|query| query.lists_instances());
-    let responses: Vec<_> =
-        queries.map(|query| Some((query, sources.latest_result(spec, query)?))).collect::<Option<_>>()?;
+    let responses: Vec<_> = queries.map(|query| Some((query, response(query)?))).collect::<Option<_>>()?;
     let failing = responses.iter().flat_map(|(_, result)| &result.failing);
     let failing_ids: BTreeSet<&String> = failing.map(|(_, instance)| &instance.id).collect_set();
     let may_be_failing = |instance: &&Instance| failing_ids.contains(&instance.id);

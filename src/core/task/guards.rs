@@ -206,18 +206,8 @@ fn expected_instances(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64
     expected
 }
 
-/// Returns how many previously applied instances an override removes. That includes the placeholders, which leave as soon as
-/// their replacements arrive. Returns `None` if no guard trips.
-pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> Option<usize> {
-    if task_state.has_only_kept() {
-        return Some(task_state.failing.names().len());
-    }
-    violation(task_state, sources)?;
-    Some(applied_names(task_state, sources).difference(&without_placeholders(task_state, sources)).count())
-}
-
 /// Returns the hashed names of the instances that a run gets, except those that stay only until their replacements arrive.
-fn without_placeholders(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+pub(super) fn without_placeholders(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
     let mut instances = sources.instances(&task_state.definition.spec);
     for placeholder in sources.order.placeholders(task_state.name()) {
         instances.remove(&hashed_name(placeholder));
@@ -226,7 +216,7 @@ fn without_placeholders(task_state: &TaskState, sources: &Sources) -> BTreeSet<u
 }
 
 /// Returns the hashed names of the instances in the last success. With kept instances, that is not the baseline.
-fn applied_names(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
+pub(super) fn applied_names(task_state: &TaskState, sources: &Sources) -> BTreeSet<u64> {
     if sources.order.count_with_kept(task_state.name()).is_some() {
         return sources.order.last_applied_names(task_state.name());
     }

@@ -79,8 +79,7 @@ impl Sources {
 
     /// Stores a complete response to a query.
     pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<QueryResult> {
-        let (data, mut failing) = separate_failing(data);
-        failing.retain(|(_, instance)| self.counts(query, &instance.name));
+        let (data, failing) = self.separate_failing(query, data);
         let cached = self.data.get(query);
         if cached.is_some_and(|cached| cached.data == data && cached.failing == failing) {
             return Update::Unchanged;
@@ -125,7 +124,7 @@ impl Sources {
 
     /// Returns those of these queries that wait for lost entries, and expects a response to each.
     pub(super) fn end_waits(&mut self, queries: &[Query]) -> BTreeSet<Query> {
-        let is_waiting = |query: &&Query| self.faults.get(query).is_some_and(|fault| fault.has_lost_entries);
+        let is_waiting = |query: &&Query| self.faults.get(query).is_some_and(QueryFault::has_lost_entries);
         let waiting = queries.iter().filter(is_waiting).cloned().collect_set();
         self.ended_waits.extend(waiting.iter().cloned());
         waiting
@@ -136,7 +135,7 @@ impl Sources {
         if !self.faults.keys().eq(faults.keys()) {
             self.order.record_faults();
         }
-        self.ended_waits.retain(|query| faults.get(query).is_none_or(|fault| fault.has_lost_entries));
+        self.ended_waits.retain(|query| faults.get(query).is_none_or(QueryFault::has_lost_entries));
         let previous = std::mem::replace(&mut self.faults, faults);
         previous.into_keys().chain(self.faults.keys().cloned()).collect()
     }
@@ -221,6 +220,32 @@ impl Sources {
     /// task last applied.
     pub(super) fn latest_result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
         self.data.get(query).or_else(|| self.order.fallback(&spec.name, query).filter(|_| spec.is_pool()))
+    }
+
+    /// Returns the responses to these queries that wait for lost entries.
+    pub(super) fn withheld_results(&self, queries: &[Query]) -> BTreeMap<Query, QueryResult> {
+        let withheld = |query: &Query| {
+            let (data, failing) = self.separate_failing(query, self.faults.get(query)?.incomplete_data.as_ref()?);
+            Some((query.clone(), QueryResult { failing, ..QueryResult::new(data, None) }))
+        };
+        queries.iter().filter_map(withheld).collect_map()
+    }
+
+    /// Whether a task names this service, or has found it through a regexp, now or in its latest attempt.
+    pub(super) fn has_service(&self, task_state: &TaskState, service: &str) -> bool {
+        let is_same = |name: &String| name.eq_ignore_ascii_case(service);
+        let lists = |result: &QueryResult| {
+            let failing = result.failing.iter().map(|(_, instance)| instance);
+            result.data.instances().iter().chain(failing).any(|instance| is_same(&instance.name))
+                || matches!(&*result.data, Data::Catalog(services) if services.keys().any(is_same))
+        };
+        let has = |query: &Query| match query.service_names() {
+            Some(names) => names.into_iter().any(is_same),
+            None => self.response(query).is_some_and(lists),
+        };
+        let seen_names = &task_state.history.attempts().latest.seen_names;
+        task_state.definition.queries.iter().any(has)
+            || seen_names.iter().flat_map(|(_, names)| &names.services).any(is_same)
     }
 
     /// Returns what the source knows about its latest response to this query.
@@ -376,7 +401,7 @@ impl Sources {
             fault.map(|(query, reason)| format!("no current data from {} for {query}: {reason}", query.source()));
         let text = stale_message.into_iter().chain(cause).reduce(|stale, cause| format!("{stale}: {cause}"))?;
         Some(match fault {
-            Some((_, fault)) if fault.has_lost_entries => Obstacle {
+            Some((_, fault)) if fault.has_lost_entries() => Obstacle {
                 alerts_when_overdue: true,
                 ..ObstacleKind::SourceFailing.cleared_by(guards::override_command(task_state.name()), text)
             },
@@ -414,17 +439,18 @@ impl Sources {
             .map(|(name, _)| *name)
             .collect_set()
     }
-}
 
-/// Splits a response into the data for tasks and the [`QueryResult::failing`] instances.
-fn separate_failing(data: &Arc<Data>) -> (Arc<Data>, Vec<(u64, Instance)>) {
-    let (failing, selected): (Vec<_>, Vec<_>) = data.instances().iter().partition(|instance| instance.is_failing);
-    if failing.is_empty() {
-        return (Arc::clone(data), Vec::new());
+    /// Splits a response into the data for tasks and the [`QueryResult::failing`] instances.
+    fn separate_failing(&self, query: &Query, data: &Arc<Data>) -> (Arc<Data>, Vec<(u64, Instance)>) {
+        let (failing, selected): (Vec<_>, Vec<_>) = data.instances().iter().partition(|instance| instance.is_failing);
+        if failing.is_empty() {
+            return (Arc::clone(data), Vec::new());
+        }
+        let as_passing = |instance: &Instance| {
+            (hashed_name(instance), Instance { status: PASSING.to_owned(), is_failing: false, ..instance.clone() })
+        };
+        let selected = Data::Services(Arc::new(selected.into_iter().cloned().collect()));
+        let counted = failing.into_iter().filter(|instance| self.counts(query, &instance.name));
+        (Arc::new(selected), counted.map(as_passing).collect())
     }
-    let as_passing = |instance: &Instance| {
-        (hashed_name(instance), Instance { status: PASSING.to_owned(), is_failing: false, ..instance.clone() })
-    };
-    let selected = Data::Services(Arc::new(selected.into_iter().cloned().collect()));
-    (Arc::new(selected), failing.into_iter().map(as_passing).collect())
 }

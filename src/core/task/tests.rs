@@ -12,6 +12,7 @@ mod lease;
 mod model;
 mod pause;
 mod reload;
+mod removal;
 mod retry;
 mod retry_later;
 mod rollout;

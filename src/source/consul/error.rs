@@ -1,8 +1,9 @@
 //! Consul request errors. The wording follows Consul's Go client, which users and their alerts rely on.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use quorate_core::definition::{Limit, QueryFault};
+use quorate_core::definition::{Data, Limit, QueryFault};
 
 /// The reason that a Consul request failed. The messages never contain a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,12 +86,12 @@ pub enum ConsulError {
         /// The error from the permission check.
         refusal: Box<ConsulError>,
     },
-    /// The response is withheld, because Consul may have lost its data.
+    /// This response is withheld, because Consul may have lost its data.
     #[error(
         "Consul's index went backward and entries are missing, as after a restore or data loss; waiting up to 5 minutes \
          for them to return"
     )]
-    IndexFell,
+    IndexFell(Arc<Data>),
     /// A service that matches a regexp cannot be read.
     #[error("service {0:?}: {1}")]
     Service(String, Box<ConsulError>),
@@ -156,7 +157,7 @@ impl ConsulError {
         QueryFault {
             message: self.to_string(),
             may_be_filtered: self.is_withheld_by_acl(),
-            has_lost_entries: *self == Self::IndexFell,
+            incomplete_data: if let Self::IndexFell(data) = self { Some(Arc::clone(data)) } else { None },
             limit: self.limit(),
         }
     }

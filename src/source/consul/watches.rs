@@ -339,7 +339,7 @@ impl Watches {
             .iter()
             .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)));
         let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
-        faults.extend(self.queries.awaited.withheld().map(|query| (query.clone(), ConsulError::IndexFell)));
+        faults.extend(self.queries.awaited.errors());
         let unconfirmed = self.queries.unconfirmed.iter();
         faults.extend(unconfirmed.filter_map(|query| Some((query.clone(), self.leader_check_error(query)?))));
         // A query reports the error of its first failing endpoint.

@@ -135,7 +135,10 @@ impl World {
         match problem {
             Problem::Failure => {
                 self.guarded.is_device_down = true;
-                self.send_request(leader, Request::Forced(Request::OverrideGuard { caller, task }.into()));
+                self.send_request(
+                    leader,
+                    Request::Forced(Request::OverrideGuard { caller, task, removal: None }.into()),
+                );
                 self.wait_until_stable()?;
                 self.guarded.is_device_down = false;
             }
@@ -190,7 +193,9 @@ impl World {
         Some(match command.split(' ').collect::<Vec<_>>()[..] {
             ["pause"] => Request::Pause { caller, reason: String::new(), duration: None },
             ["resume"] => Request::Resume { caller },
-            ["task", "run", "-override-guard", task] => Request::OverrideGuard { caller, task: task.into() },
+            ["task", "run", "-override-guard", task] => {
+                Request::OverrideGuard { caller, task: task.into(), removal: None }
+            }
             ["task", "run" | "retry", task] => Request::Run { caller, task: task.into() },
             ["task", "enable", task] => {
                 let run = if snapshot.pause.is_some() { RunMode::Later } else { RunMode::Now };

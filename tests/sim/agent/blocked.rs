@@ -90,7 +90,10 @@ impl World {
             })?;
             if let Some(life) = self.leader().filter(|_| self.has_tripped_guard()) {
                 self.stats.count("guards overridden");
-                self.send_request(life, Request::OverrideGuard { caller: self.caller(life), task: BALANCER.into() });
+                self.send_request(
+                    life,
+                    Request::OverrideGuard { caller: self.caller(life), task: BALANCER.into(), removal: None },
+                );
             }
             self.run_until(self.now + 500 * MS)?;
         }

@@ -83,7 +83,7 @@ impl World {
             32..=34 => (Request::Run { caller, task: task.into() }, None),
             35 => {
                 self.checks.exempt_from_sync(name);
-                (Request::Cancel { caller, task: task.into(), force: false }, None)
+                (Request::Cancel { caller, task: task.into(), run: None, force: false }, None)
             }
             36 => (Request::SetEnabled { caller, task: task.into(), enabled: true, run: RunMode::Inspect }, None),
             37 => return self.drain(life, caller),

@@ -129,9 +129,9 @@ impl World {
         let Some(life) = self.leader() else { return };
         let (caller, task) = (self.caller(life), GUARDED.into());
         let request = match self.rng.index(8) {
-            0..=1 => Request::OverrideGuard { caller, task },
+            0..=1 => Request::OverrideGuard { caller, task, removal: None },
             2 => Request::ShowInputs { task },
-            n => Request::Cancel { caller, task, force: n == 3 },
+            n => Request::Cancel { caller, task, run: None, force: n == 3 },
         };
         // The cancellation is committed over UDP. The executor does not learn of it before the next leader adopts the
         // run.

@@ -161,7 +161,10 @@ impl World {
         for task in TASKS {
             if let Some(life) = self.leader().filter(|_| self.is_guarded(task)) {
                 self.stats.count("guards overridden");
-                self.send_request(life, Request::OverrideGuard { caller: self.caller(life), task: task.into() });
+                self.send_request(
+                    life,
+                    Request::OverrideGuard { caller: self.caller(life), task: task.into(), removal: None },
+                );
             }
         }
         self.check_released()

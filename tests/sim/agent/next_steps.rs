@@ -112,7 +112,7 @@ impl World {
                 self.guarded.is_device_down = true;
                 self.change_instances(1);
                 self.wait_until_stable()?;
-                self.send_request(leader, Request::OverrideGuard { caller, task });
+                self.send_request(leader, Request::OverrideGuard { caller, task, removal: None });
             }
             6 | 7 => self.send_request(leader, Request::Pause { caller, reason: String::new(), duration: None }),
             8 => {

@@ -204,7 +204,10 @@ impl World {
     fn cancel_leftovers(&mut self, life: ProcessId) {
         for task in API_TASKS {
             self.checks.exempt_from_sync(task);
-            self.send_request(life, Request::Cancel { caller: self.caller(life), task: task.into(), force: false });
+            self.send_request(
+                life,
+                Request::Cancel { caller: self.caller(life), task: task.into(), run: None, force: false },
+            );
         }
     }
 

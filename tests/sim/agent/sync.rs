@@ -141,7 +141,9 @@ impl World {
             _ if task == SITE && self.fix_invalid_site(life, &words.join(" ")) => return,
             ["reload"] => return self.reload(life.host),
             ["task", "delete", SITE] => Request::Delete { caller, task },
-            ["task", "run", "-override-guard", name] => Request::OverrideGuard { caller, task: name.into() },
+            ["task", "run", "-override-guard", name] => {
+                Request::OverrideGuard { caller, task: name.into(), removal: None }
+            }
             ["task", "run" | "retry", name] => Request::Run { caller, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {

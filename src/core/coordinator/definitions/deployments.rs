@@ -136,7 +136,10 @@ impl PlannedRevision {
     /// Checks that a second plan has the same inputs and actions as this one.
     fn check_still_valid(&self, replanned: &Submission, plan: &Plan) -> Result<(), ChangeError> {
         let (changed_part, advice) = if self.submission.inputs != replanned.inputs {
-            ("inputs", ". If they keep changing, use -auto-approve to apply the latest")
+            (
+                "inputs",
+                ". If they keep changing, add -auto-approve to `quorate task deploy` or `quorate task rollback` to apply the latest",
+            )
         } else if TerraformPlan::from_text(&plan.text).matches(self.plan.actions, Strictness::Actions) {
             return Ok(());
         } else {
@@ -257,7 +260,7 @@ fn check_keeps_window(rollback_spec: &TaskSpec, state: &State) -> Result<(), Cha
     }
     Err(ChangeError::Conflict(format!(
         "this rollback would bypass the closed window of task '{task}': {}, and the earlier revision has \
-         different windows. To roll back anyway, add -force (in the API: force=true)",
+         different windows. To roll back anyway, add -force to `quorate task rollback {task}` (in the API: force=true)",
         current_closure.reason
     )))
 }

@@ -191,13 +191,14 @@ impl<'a> Context<'a> {
     pub(crate) fn cancel(
         &mut self,
         task: &TaskName,
+        run: Option<RunId>,
         caller: Caller,
         force: bool,
     ) -> Result<CancellationReport, ChangeError> {
         let state = &mut *self.state;
         let message = format!("canceled by {caller}");
         let grace = force.then_some(Duration::ZERO);
-        let target_task = super::speculation::cancel_target(task, state);
+        let target_task = super::speculation::cancel_target(task, run, state)?;
         // The next leader does not repeat one-off runs, so nothing is stored.
         if let Some((run, started)) = state.tasks.requests().cancel_one_off(&target_task, &message) {
             info!(task = task.as_str(), %run, by = %caller, "one-off run canceled");
@@ -305,8 +306,7 @@ impl<'a> Context<'a> {
     /// Returns the inputs that a run would get if it started now.
     pub(crate) fn inputs(&self, task: &TaskName) -> Result<InputsView, ChangeError> {
         let spec = self.task(task)?;
-        let inputs = self.state.tasks.view().inputs_for(&spec);
-        let changes = self.state.tasks.view().instance_changes(task);
+        let (inputs, changes) = self.state.tasks.view().next_inputs(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsView {
             missing: missing.map(|query| query.to_string()).collect(),

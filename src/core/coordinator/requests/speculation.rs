@@ -7,8 +7,8 @@ use crate::coordinator::state::State;
 use crate::coordinator::state::pending_requests::{DeploymentStep, OneOffPurpose};
 use crate::coordinator::{ChangeError, DeployOptions, Request};
 use crate::registry::Submission;
-use crate::task::TaskName;
 use crate::task::speculative::speculative_names;
+use crate::task::{RunId, TaskName};
 
 /// Whether a plan with these options is speculative.
 pub(crate) fn is_speculative(options: &DeployOptions) -> bool {
@@ -42,9 +42,13 @@ pub(crate) fn start(
     start_one_off_in(plan_name, submission.spec.clone(), Some(submission), OneOffPurpose::Deploy(step), cx)
 }
 
-/// Returns the task or speculative plan name whose run `task cancel` cancels. The task's own run takes precedence over
-/// its speculative plans.
-pub(super) fn cancel_target(task: &TaskName, state: &State) -> TaskName {
+/// Returns the task or speculative plan name whose run `task cancel` cancels. Without a run ID, the task's own run takes
+/// precedence over its speculative plans.
+pub(super) fn cancel_target(task: &TaskName, run: Option<RunId>, state: &State) -> Result<TaskName, ChangeError> {
+    let tasks = state.tasks.view();
     let mut names = std::iter::once(task.clone()).chain(speculative_names(task));
-    names.find(|name| state.tasks.view().has_run(name)).unwrap_or_else(|| task.clone())
+    let Some(run) = run else { return Ok(names.find(|name| tasks.has_run(name)).unwrap_or_else(|| task.clone())) };
+    names.find(|name| tasks.is_current_run(name, run)).ok_or_else(|| {
+        ChangeError::Conflict(format!("run {run} of task '{task}' is no longer running, so nothing was canceled"))
+    })
 }

@@ -236,6 +236,14 @@ impl InstanceMatches {
         !task.listed.is_empty() || !task.applied.is_empty() || self.services.iter().any(is_watched)
     }
 
+    /// Like [`Self::is_relevant_to`], but a regexp counts only if the task has found the service with it.
+    pub(super) fn is_shown_for(&self, task: &TaskWaitInfo<'_>, has_service: impl Fn(&str, &str) -> bool) -> bool {
+        let is_watched = |service: &String| {
+            task.queries.iter().any(|query| query.may_list(service)) && has_service(&task.spec.name, service)
+        };
+        !task.listed.is_empty() || !task.applied.is_empty() || self.services.iter().any(is_watched)
+    }
+
     /// Whether a task is unrelated to the name, so that its problems do not block the wait.
     pub(super) fn excludes(&self, task: &TaskWaitInfo<'_>) -> bool {
         self.is_seen() && !self.is_host && !self.is_relevant_to(task)

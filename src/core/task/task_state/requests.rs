@@ -1,6 +1,6 @@
 //! Client requests to run a task.
 
-use crate::task::AcceptedLoss;
+use crate::task::{AcceptedLoss, GuardedRemoval};
 
 /// The callers that wait for the next run of a task, or for the result of the last one.
 #[derive(Debug, Default)]
@@ -9,6 +9,8 @@ pub(in crate::task) struct Requests {
     pub(in crate::task) tickets: Vec<u64>,
     /// The latest request that overrode the guards, and the loss that it accepted.
     pub(in crate::task) guard_override: Option<(u64, AcceptedLoss)>,
+    /// What the override that is ending a wait for lost entries has confirmed.
+    pub(in crate::task) confirmed_removal: Option<GuardedRemoval>,
     /// The latest request that confirmed a plan.
     pub(in crate::task) confirmed_ticket: Option<u64>,
     /// Whether the next apply replaces a lost state. With a source's last response, it would create departed instances.

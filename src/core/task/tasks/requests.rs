@@ -13,7 +13,9 @@ use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
 use crate::task::task_state::{ChangeKind, Moment, PendingOneOff, ReplacedByReload, RunPhase};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, default_guard, gate, guards, preemption};
+use crate::task::{
+    ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, default_guard, gate, guards, preemption, removal,
+};
 
 /// A run that is being canceled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +78,19 @@ impl RequestHandler<'_> {
             guards::accept_lost_instances(task_state, ticket, self.sources);
         }
         Ok(ticket)
+    }
+
+    /// Checks that an override would remove the set with this ID. An override that ends a wait is checked again with the
+    /// response. It may then remove less, because a chain can retain instances.
+    pub(crate) fn confirm_removal(&mut self, task: &str, id: &str, at: Moment) -> bool {
+        let Some(task_state) = self.task_states.get_mut(task) else { return false };
+        let current = removal::of(task_state, self.sources, at.mono);
+        let earlier = task_state.requests.confirmed_removal.take();
+        let Some(confirmed) = earlier.iter().chain([&current]).find(|removal| removal.id() == id) else { return false };
+        if current.ends_wait() {
+            task_state.requests.confirmed_removal = Some(confirmed.clone());
+        }
+        current.is_subset(confirmed)
     }
 
     /// Like [`Self::trigger`], and accepts the losses for which a guard blocks the task now.

@@ -22,8 +22,8 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, ReplacedByReload, Run, TaskDefinition, TaskLifecycle, TaskState};
 use crate::task::task_states::TaskStates;
 use crate::task::{
-    AcceptedLoss, ExecutorView, Inputs, Next, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, Tag, TaskName,
-    Trigger, guards,
+    AcceptedLoss, ExecutorView, GuardedRemoval, Inputs, Next, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory,
+    Tag, TaskName, Trigger, guards, removal,
 };
 
 /// Read-only access to all tasks.
@@ -126,6 +126,14 @@ impl<'a> TasksView<'a> {
         self.task_states
             .id_by_name_if(task, |task_state| task_state.run.is_some() || task_state.one_off.is_some())
             .is_some()
+    }
+
+    /// Whether this is the run that canceling the task would stop.
+    pub(crate) fn is_current_run(self, task: &str, run: RunId) -> bool {
+        self.task_states.get(task).is_some_and(|task_state| {
+            let one_off = task_state.one_off.as_ref().map(|one_off| one_off.id);
+            one_off.or(task_state.run.as_ref().map(|run| run.id)) == Some(run)
+        })
     }
 
     /// Whether this task has a run other than a one-off run.
@@ -280,9 +288,15 @@ impl<'a> TasksView<'a> {
         guards::violation(self.task_states.get(task)?, self.sources)
     }
 
+    /// Returns what an override of the task's guard would remove.
+    pub(crate) fn removal(self, task: &str, at: Moment) -> GuardedRemoval {
+        self.task_states.get(task).map_or_default(|task_state| removal::of(task_state, self.sources, at.mono))
+    }
+
     /// How many instances a run removes by overriding the task's guards. `None` if they accept its current inputs.
-    pub(crate) fn guarded_removals(self, task: &str) -> Option<usize> {
-        guards::removed_count(self.task_states.get(task)?, self.sources)
+    pub(crate) fn guarded_removals(self, task: &str, at: Moment) -> Option<usize> {
+        let is_guarded = self.task_states.get(task)?.has_only_kept() || self.guard_violation(task).is_some();
+        is_guarded.then(|| self.removal(task, at).instance_count())
     }
 
     /// Whether an override has ended the wait of one of a task's queries, and the response has not arrived yet.
@@ -312,9 +326,18 @@ impl<'a> TasksView<'a> {
         self.sources.inputs_for(spec)
     }
 
-    /// The instances that a run would add and remove now, if the task has `changes` and its instances are known.
-    pub(crate) fn instance_changes(self, task: &str) -> Option<crate::rollout::InstanceChanges> {
-        self.sources.instance_changes(self.task_states.get(task)?, None)
+    /// The inputs of the task's next automatic run, with the instances that it adds and removes if the task has `changes`.
+    pub(crate) fn next_inputs(self, spec: &TaskSpec) -> (Inputs, Option<crate::rollout::InstanceChanges>) {
+        let task_state = self.task_states.get(&spec.name);
+        let kept = task_state.and_then(|task_state| task_state.kept_inputs()?.instances.as_ref());
+        let changes = task_state.and_then(|task_state| self.sources.instance_changes(task_state, kept));
+        (self.sources.run_inputs(spec, kept), changes)
+    }
+
+    /// Returns the tasks that name this service or have found it through a regexp.
+    pub(crate) fn tasks_with_service(self, service: &str) -> impl Iterator<Item = &'a TaskName> {
+        let existing = self.task_states.iter().filter(|task_state| task_state.definition.exists());
+        existing.filter(move |task_state| self.sources.has_service(task_state, service)).map(TaskState::name)
     }
 
     /// Whether the runs of this task store the outputs of its module.

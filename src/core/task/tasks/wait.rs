@@ -85,7 +85,10 @@ impl WaitHandler<'_> {
         let task_states: Vec<_> = visible.collect();
         let name = self.sources.waits.resolve(name, &self.candidates(&task_states));
         let facts: Vec<_> = task_states.iter().map(|task_state| self.facts(task_state, Some(&name))).collect();
-        self.sources.waits.locate(&name, &facts, roles)
+        let has_service = |task: &str, service: &str| {
+            self.task_states.get(task).is_some_and(|task_state| self.sources.has_service(task_state, service))
+        };
+        self.sources.waits.locate(&name, &facts, roles, has_service)
     }
 
     /// Returns what the selected tasks know about each instance with this name. Without patterns, selects all tasks that

@@ -71,7 +71,7 @@ fn catalog(names: &[&str]) -> Data {
 }
 
 /// Returns a task, its query, a response with entries and one without, for keys and for catalog services.
-fn other_kinds() -> [(TaskSpec, Query, Data, Data); 2] {
+pub(super) fn other_kinds() -> [(TaskSpec, Query, Data, Data); 2] {
     let condition = Condition::CatalogServices { catalog: CatalogQuery::default(), use_as_module_input: true };
     let on_catalog = TaskSpec { condition, ..command("lb") };
     [
@@ -88,7 +88,7 @@ fn with_entries(spec: TaskSpec, query: &Query, data: Data) -> World {
     world
 }
 
-fn after_gap() -> ResponseInfo {
+pub(super) fn after_gap() -> ResponseInfo {
     ResponseInfo { follows_gap: true, ..ResponseInfo::default() }
 }
 
@@ -247,7 +247,7 @@ fn an_override_for_keys_does_not_cover_instances_that_vanish_later() {
 #[test]
 fn a_wait_for_lost_entries_advises_the_override_and_expects_a_response_after_it() {
     let mut world = World::with_applied(balancer(), &["w1"]);
-    let fault = QueryFault { has_lost_entries: true, ..QueryFault::new("the index fell") };
+    let fault = QueryFault { incomplete_data: Some(Arc::new(instances(&[]))), ..QueryFault::new("the index fell") };
     world.tasks.inputs().handle_faults([(service("web"), fault)].into());
     world.drain();
     let out_of_sync = world.report("lb").out_of_sync.unwrap();

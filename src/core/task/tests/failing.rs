@@ -66,7 +66,7 @@ fn a_task_with_only_kept_instances_is_out_of_sync_but_applies_other_changes() {
     assert!(world.is_guarded() && world.tasks.view().blocking_guard("lb").is_none());
     assert_eq!(world.report("lb").out_of_sync.unwrap().since, since);
 
-    assert_eq!(world.tasks.view().guarded_removals("lb"), Some(2));
+    assert_eq!(world.tasks.view().guarded_removals("lb", world.now), Some(2));
     world.override_guard();
     assert_eq!(world.applied_ids(), ["consul-1", "quorate-1"]);
     assert_eq!((world.starts.len(), world.reason("lb")), (0, None));
@@ -194,7 +194,7 @@ fn all_services() -> Query {
     RegexpQuery::default().into()
 }
 
-fn on_all_services() -> TaskSpec {
+pub(super) fn on_all_services() -> TaskSpec {
     let services = Services::Regexp { query: RegexpQuery::default(), meta: BTreeMap::new() };
     TaskSpec { condition: Condition::Services { services, use_as_module_input: true }, ..command("lb") }
 }
@@ -212,7 +212,7 @@ fn info() -> ResponseInfo {
 }
 
 /// Returns a response whose instances each belong to the service that their ID starts with.
-fn response(passing: &[&str], failing: &[&str]) -> Data {
+pub(super) fn response(passing: &[&str], failing: &[&str]) -> Data {
     let instance = |id: &&str| {
         let is_failing = failing.contains(id);
         Instance {
@@ -230,7 +230,7 @@ fn response(passing: &[&str], failing: &[&str]) -> Data {
 }
 
 impl World {
-    fn catalog_has(&mut self, passing: &[&str], failing: &[&str]) {
+    pub(super) fn catalog_has(&mut self, passing: &[&str], failing: &[&str]) {
         self.respond_with(&all_services(), response(passing, failing), info());
     }
 

@@ -35,7 +35,8 @@ pub(super) struct AwaitedQueries(BTreeMap<ConsulQuery, Wait>);
 #[derive(Debug)]
 struct Wait {
     until: Duration,
-    is_withheld: bool,
+    /// The latest response, if it lost entries.
+    withheld: Option<Arc<Data>>,
 }
 
 impl AwaitedQueries {
@@ -43,9 +44,9 @@ impl AwaitedQueries {
         self.0.retain(|query, _| queries.contains(query));
     }
 
-    /// Returns the queries whose latest response lost entries.
-    pub(super) fn withheld(&self) -> impl Iterator<Item = &ConsulQuery> {
-        self.0.iter().filter(|(_, wait)| wait.is_withheld).map(|(query, _)| query)
+    /// Returns the errors of the queries whose latest response lost entries.
+    pub(super) fn errors(&self) -> impl Iterator<Item = (ConsulQuery, ConsulError)> {
+        self.0.iter().filter_map(|(query, wait)| Some((query.clone(), ConsulError::IndexFell(wait.withheld.clone()?))))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
@@ -139,7 +140,7 @@ impl Watches {
                     .awaited
                     .0
                     .entry(query.clone())
-                    .or_insert(Wait { until: now + RETURN_WAIT, is_withheld: false });
+                    .or_insert(Wait { until: now + RETURN_WAIT, withheld: None });
             }
             self.discard_withheld(&query);
             self.evaluate(&query, now);
@@ -150,12 +151,14 @@ impl Watches {
     pub(super) fn awaits_lost_entries(&mut self, query: &ConsulQuery, data: &Data) -> bool {
         let is_incomplete = self.queries.awaited.0.contains_key(query) && self.queries.baseline(query).exceeds(data);
         let Some(wait) = self.queries.awaited.0.get_mut(query).filter(|_| is_incomplete) else {
-            self.queries.faults_changed |= self.queries.awaited.0.remove(query).is_some_and(|wait| wait.is_withheld);
+            self.queries.faults_changed |=
+                self.queries.awaited.0.remove(query).is_some_and(|wait| wait.withheld.is_some());
             return false;
         };
-        if !std::mem::replace(&mut wait.is_withheld, true) {
+        if wait.withheld.as_deref() != Some(data) {
+            let withheld = Arc::clone(wait.withheld.insert(Arc::new(data.clone())));
             self.queries.faults_changed = true;
-            self.outputs.push_back(Output::Error(query.clone(), ConsulError::IndexFell));
+            self.outputs.push_back(Output::Error(query.clone(), ConsulError::IndexFell(withheld)));
         }
         self.queries.unconfirmed.insert(query.clone());
         true

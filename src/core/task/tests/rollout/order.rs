@@ -137,7 +137,7 @@ fn an_instance_that_waits_for_the_firewall_does_not_release_a_blocking_guard() {
         );
         assert_eq!(world.apply_all(), ["fw db1:1 db2:2 db3:3 db4:4 a:1 b:1 c:1"], "{guards:?}");
         assert_eq!(world.notifications, ["guard"]);
-        assert_eq!(world.tasks.view().guarded_removals("lb"), Some(4));
+        assert_eq!(world.tasks.view().guarded_removals("lb", world.now), Some(4));
 
         world.request("lb").unwrap();
         assert_eq!(world.apply_all()[0], "lb db1:1 db2:2 c:1");

@@ -111,7 +111,10 @@ fn after_the_index_falls_each_query_waits_for_its_entries() {
         bench.fail_all();
         assert!(bench.serve_catalog(20, Catalog { index: 6, web: 0, db: 0, ..FULL }).is_empty());
         assert!(bench.serve_catalog(20, Catalog { index: 90, web: 2, db: 1, ..FULL }).is_empty());
-        assert_eq!(bench.watches.faults(), [(service("db"), ConsulError::IndexFell)].into());
+        let withheld =
+            bench.watches.faults().into_iter().map(|(query, error)| (query, error.to_fault().incomplete_data));
+        let sizes: Vec<_> = withheld.map(|(query, data)| (query, data.unwrap().len())).collect();
+        assert_eq!(sizes, [(service("db"), 1)], "the fault has the latest response");
         assert_eq!(bench.serve_catalog(20, Catalog { index: 91, web: 1, db: 1, ..FULL }), [1], "`web` was complete");
         assert!(bench.serve_catalog(235, Catalog { index: 91, web: 1, db: 1, ..FULL }).is_empty());
         assert_eq!(bench.serve_catalog(15, Catalog { index: 91, web: 1, db: 1, ..FULL }), [1]);
@@ -134,7 +137,7 @@ fn the_fall_of_an_empty_response_counts_only_if_the_confirming_index_fell_too() 
             let has_fallen = confirming_index < 19;
             let waits = has_fallen && query.lists_instances();
             assert_eq!((published, bench.info.follows_gap), (usize::from(!waits), has_fallen && !waits), "{query}");
-            assert_eq!(bench.watches.faults().values().any(|error| error.to_fault().has_lost_entries), waits);
+            assert_eq!(bench.watches.faults().values().any(|error| error.to_fault().has_lost_entries()), waits);
         }
     }
 }
