@@ -19,6 +19,7 @@ mod logs;
 mod manual;
 mod names;
 mod outputs;
+mod removal;
 mod resources;
 mod run;
 mod upgrade;

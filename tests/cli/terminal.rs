@@ -1,6 +1,7 @@
 //! What real agents look like through a pseudo-terminal, which `script` provides.
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::process::{Command, Stdio};
 
 use test_support::programs::isolated;
 use test_support::{ApiSite, Sandbox, binary, until};
@@ -291,4 +292,64 @@ task {
         let mut command = terminal(&site, 80, &format!("\"$Q\" {args}"));
         assert_once(&read(command.env("QUORATE_TOKEN", created["secret"].as_str().unwrap())), &["failing", "HTTP 403"]);
     }
+}
+
+/// Runs `quorate ARGS` on a terminal, calls `meanwhile` when it prompts, and answers. Returns whether it succeeded, and the screen.
+fn answer_prompt(site: &ApiSite, args: &str, meanwhile: impl FnOnce(), answer: &str) -> (bool, String) {
+    let mut command = terminal(site, 200, &format!("\"$Q\" {args}"));
+    let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = BufReader::new(process.stdout.take().unwrap());
+    let mut screen = String::new();
+    while !screen.contains("Only 'yes' approves") {
+        assert_ne!(output.read_line(&mut screen).unwrap(), 0, "no prompt: {screen}");
+    }
+    meanwhile();
+    writeln!(process.stdin.as_ref().unwrap(), "{answer}").unwrap();
+    output.read_to_string(&mut screen).unwrap();
+    (process.wait().unwrap().success(), screen)
+}
+
+#[test]
+fn an_override_lists_its_removal_and_confirms_only_that() {
+    let sandbox = Sandbox::new();
+    let list = |count: u8| {
+        let instance =
+            |n| serde_json::json!({"id": format!("web-{n}"), "name": "web", "address": format!("10.0.0.{n}")});
+        sandbox.file("instances", (1..=count).map(instance).collect::<serde_json::Value>().to_string())
+    };
+    let config = format!(
+        r#"buffer_period {{ enabled = false }}
+        inventory "site" {{ command = ["cat", "{}"]  every = "1h" }}
+        task {{ name = "lb"  command = ["true"]  min_instances = 5  condition "services" {{ inventory = "site"  names = ["web"] }} }}"#,
+        list(5).display()
+    );
+    let mut site = ApiSite::new(1, &config);
+    site.bootstrap();
+    wait_for_runs(&site, None);
+    let wait_for_missing = |total: u8| {
+        until("the removal has this size", || site.call(0, "GET", "/v1/tasks/lb/removal", None).1["total"] == total);
+    };
+    let shrink = |count: u8| {
+        list(count);
+        assert!(site.quorate(0, None, &["inventory", "refresh", "site"]).status.success());
+        wait_for_missing(5 - count);
+    };
+    shrink(4);
+    let (_, declined) = answer_prompt(&site, "task run -override-guard lb", || (), "no");
+    assert_once(&declined, &["removes 1 entry: - web-5 10.0.0.5", "Cancelled"]);
+    for (name, count) in [("lb", 3), ("'l*'", 2)] {
+        let (is_success, text) =
+            answer_prompt(&site, &format!("task run -override-guard {name}"), || shrink(count), "yes");
+        assert!(!is_success && text.contains("- web-5") && text.contains("the removal has changed"), "{text}");
+    }
+    let json = sandbox.path("json");
+    let args = format!("task run -override-guard -json lb > {}", json.display());
+    let (is_success, text) = answer_prompt(&site, &args, || (), "yes");
+    assert!(is_success && text.contains("removes 3 entries"), "{text}");
+    assert_eq!(
+        serde_json::from_slice::<serde_json::Value>(&std::fs::read(json).unwrap()).unwrap()["removed_instances"],
+        3
+    );
+    wait_for_missing(0);
+    assert!(!screen(&site, 200, "task run -override-guard -auto-approve lb").contains("Enter a value"));
 }

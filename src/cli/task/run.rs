@@ -1,6 +1,7 @@
 //! `quorate task run`: requests a run, and with `-wait` follows it until it finishes.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
 
 use clap::Args;
 use parking_lot::Mutex;
@@ -14,20 +15,20 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
-use super::super::confirm::Approval;
+use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_message, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, StepResult};
 use super::follow::{RequestedRun, check_not_rejected, follow};
 use super::names::{has_pattern, single_task_name};
-use super::{logs, warnings};
+use super::{logs, removal, warnings};
 
 /// Flags of `task run`.
 #[derive(Debug, Args)]
 pub(in super::super) struct RunArgs {
     #[command(flatten)]
     force: Force,
-    /// Apply the loss for which the task's guard trips, and end a wait for entries that Consul lost. Review it first with `task inspect`
+    /// Apply the loss for which the task's guard trips, and end a wait for entries that Consul lost. On a terminal, lists the loss and asks first
     #[arg(long)]
     override_guard: bool,
     #[command(flatten)]
@@ -46,9 +47,15 @@ pub(in super::super) struct RunArgs {
 }
 
 impl RunArgs {
-    fn endpoint(&self, name: &str) -> Endpoint {
+    /// `removal` is the ID of the removal that the operator confirmed.
+    fn endpoint(&self, name: &str, removal: Option<&str>) -> Endpoint {
         let route = if self.override_guard { RUN_TASK } else { RETRY_TASK };
-        self.force.apply_to(route.with_path_param(name).flag("override_guard", self.override_guard))
+        let endpoint = route.with_path_param(name).flag("override_guard", self.override_guard);
+        self.force.apply_to(endpoint.with_optional("removal", removal))
+    }
+
+    fn reviews_removal(&self) -> bool {
+        self.override_guard && !self.approval.is_automatic()
     }
 }
 
@@ -60,7 +67,16 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let display_name = clean(name);
     let to_failure = |error: ClientError| Failure::new(format!("unable to run '{display_name}'\n{error}"));
-    let endpoint = args.endpoint(name);
+    let mut confirmed = None;
+    if args.reviews_removal() && std::io::stdin().is_terminal() {
+        confirmed = removal::fetch(&client, name).map_err(to_failure)?;
+        let list = indented(&removal::describe(name, confirmed.as_ref()));
+        let question = format!("==> Do you want to override the guard of '{display_name}'?\n{list}");
+        if !args.approval.confirm_plan("", &question, &format!("the override for '{display_name}'"), args.json)? {
+            return Ok(());
+        }
+    }
+    let endpoint = args.endpoint(name, confirmed.as_ref().map(|removal| removal.id.as_str()));
     let print_override_note = |response: &Value| {
         override_note(response).map_or(Ok(()), |note| print_message(args.json, &format!("==> {note}\n")))
     };
@@ -98,14 +114,22 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let mut batch =
         Batch::select(&client, &args.names, "run", args.json, |task| (!task.enabled).then_some("disabled"))?;
+    if args.reviews_removal() {
+        batch.run_step(|name, _| {
+            let removal = removal::fetch(&client, name)?;
+            let details = indented(&removal::describe(name, removal.as_ref()));
+            Ok(StepResult { details, ..StepResult::new("reviewed", json!(removal)) })
+        })?;
+    }
     if !batch.confirm(&args.approval, "")? {
         return Ok(());
     }
     let requested_runs = Mutex::new(BTreeMap::new());
     let lock_runs = || requested_runs.lock();
-    batch.run_step(|name, _| {
+    batch.run_step(|name, removal| {
+        let endpoint = args.endpoint(name, removal["id"].as_str());
         let requested_run =
-            RequestedRun::send(&client, name, args.endpoint(name)).map_err(|error| Failure::new(error.to_string()))?;
+            RequestedRun::send(&client, name, endpoint).map_err(|error| Failure::new(error.to_string()))?;
         let details = override_note(&requested_run.response).map_or_default(|note| format!("    {note}\n"));
         let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);
