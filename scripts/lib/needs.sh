@@ -67,7 +67,7 @@ prepare() {
     tools curl git ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
         dnsmasq:dnsmasq-base faketime man:man-db script:bsdutils
     if is_wanted chromium; then
-        tools chromium chromedriver:chromium-driver
+        tools chromium chromedriver:chromium-driver nginx
         # The browser tests prefer this smaller program, which Ubuntu does not package.
         command -v chromium-headless-shell >/dev/null || install chromium-headless-shell
     fi

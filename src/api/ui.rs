@@ -46,6 +46,8 @@ const FILES: &[File] = &[
     file!("api.js", SCRIPT),
     file!("ansi.js", SCRIPT),
     file!("dialogs.js", SCRIPT),
+    file!("actions.js", SCRIPT),
+    file!("diff.js", SCRIPT),
     file!("attention.js", SCRIPT),
     file!("cluster.js", SCRIPT),
     file!("contents.js", SCRIPT),
@@ -142,7 +144,7 @@ mod tests {
     #[test]
     fn the_ui_is_small_and_self_contained() {
         let bytes: usize = FILES.iter().map(|file| file.text.len()).sum();
-        assert!(bytes < 185_000, "{bytes} bytes");
+        assert!(bytes < 205_000, "{bytes} bytes");
         for File { name, text, .. } in FILES {
             // The SVG namespace is an identifier, and is never fetched.
             let text = text.replace("http://www.w3.org/2000/svg", "");

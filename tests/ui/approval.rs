@@ -46,6 +46,17 @@ fn a_plan_is_read_and_approved_or_rejected() {
     until("the run is over", || task(&site, "net")["activity"]["state"] == "idle");
     browser.press("Approve");
     browser.wait_for("2 to add, 0 to change, 0 to destroy. Only this exact plan will be applied.");
+    let shown = task(&site, "net")["plan"]["id"].clone();
+    for args in [&["task", "reject", "-auto-approve", "net"][..], &["task", "run", "-wait", "net"]] {
+        assert!(site.quorate(0, None, args).status.success(), "{args:?}");
+    }
+    browser.press("Apply plan");
+    browser.wait_for_dialog_status("is not the latest");
+    browser.press("Close");
+    let latest = task(&site, "net")["plan"]["id"].clone();
+    assert!(latest != shown && browser.errors().iter().all(|error| error.contains("409")));
+    browser.wait_for_texts(".card dd a", &[&latest.as_str().unwrap()[..8]]);
+    browser.press("Approve");
     browser.press("Apply plan");
     until("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
     browser.wait("nothing waits", |page| !page.contains("Plan awaiting approval") && page.contains("success"));
@@ -70,10 +81,14 @@ fn a_plan_is_read_and_approved_or_rejected() {
     let listed =
         "Resources\n    . forget   module.net.terraform_data.old\n   -> move     module.net.terraform_data.two (from ";
     assert!(shown.starts_with(listed) && shown.contains("Changes  1 moved, 1 forgotten\n"), "{shown}");
+    browser.wait_for_texts("dialog", &[]);
     browser.press("Reject");
     browser.press("Reject plan");
     browser.wait("it is rejected", |page| page.contains("Plan rejected") && !page.contains("Plan awaiting approval"));
     assert_eq!(task(&site, "net")["plan"]["decision"]["approved"], false);
+
+    browser.go(&page(&site, 0, "tasks/net/revisions"));
+    browser.wait_for("+ resource \"terraform_data\" \"two\"");
 
     // Of all runs, one has changed something.
     browser.run("location.hash = '#/runs?outcome=success'");

@@ -149,6 +149,16 @@ impl Browser {
         self.wait(&format!("{selector} shows {texts:?}"), |_| self.run(&script) == json!(texts));
     }
 
+    /// Waits until the dialog shows this text below its content, and checks that the text is in view.
+    #[track_caller]
+    pub(crate) fn wait_for_dialog_status(&self, text: &str) {
+        let script = format!(
+            "const status = document.querySelector('dialog[open] [role=status]');
+             return Boolean(status?.textContent.includes({text:?})) && status.getBoundingClientRect().bottom <= innerHeight"
+        );
+        self.wait(&format!("the dialog says {text:?}"), |_| self.run(&script) == true);
+    }
+
     #[track_caller]
     pub(crate) fn wait(&self, what: &str, holds: impl Fn(&str) -> bool) {
         let seen = std::cell::RefCell::new(String::new());

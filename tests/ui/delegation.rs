@@ -44,7 +44,7 @@ fn the_ui_shows_load_drains_and_tasks_without_an_executor() {
     browser.wait_for("0/3");
     let drained = || site.call(2, "GET", "/v1/cluster/executors", None).1["executors"][0]["drained"].clone();
     browser.click("button[aria-label='Drain a1']");
-    browser.wait_for("Drain a1?");
+    browser.wait_for("a1 stays the leader");
     browser.press("Drain member");
     browser.wait_for("drained");
     until("a1 is drained", || drained() == true);

@@ -34,7 +34,7 @@ fn the_ui_on_a_follower_updates_when_the_leader_is_killed() {
     browser.wait("a3 says that it is cut off", |page| page.contains("a3 has lost quorum"));
     browser.run("location.hash = '#/tasks'");
     browser.wait("a3 says how old its copy is", |page| {
-        page.contains("local data, last confirmed at") && page.contains("3 of 3 tasks, reported by a3")
+        page.contains("only its local data. Showing data from") && page.contains("3 of 3 tasks, reported by a3")
     });
     for (route, says) in [
         ("", "a3 has lost quorum"),

@@ -113,10 +113,13 @@ fn tasks_are_searched_disabled_and_run_manually() {
     browser.press("Disable");
     browser.press("Disable task");
     let flag = || site.call(0, "GET", "/v1/tasks/fails", None).1["task"]["enabled"].clone();
-    until("it is disabled", || flag() == false);
+    until("it is disabled", || flag() == false && task(&site, "fails")["activity"]["state"] == "idle");
+    assert_eq!(browser.errors(), Vec::<String>::new());
     browser.press("Enable");
     browser.press("Enable task");
-    until("it is enabled", || flag() == true);
+    browser.wait_for_dialog_status("fails is enabled, but its changes were not applied");
+    browser.press("Close");
+    assert!(browser.errors().iter().all(|error| error.contains("run=now")));
     let runs = || site.call(0, "GET", "/v1/runs?task=fails", None).1["runs"].as_array().unwrap().len();
     let before = runs();
     browser.click(".tabs a[href$='/runs']");
@@ -131,7 +134,7 @@ fn tasks_are_searched_disabled_and_run_manually() {
 }
 
 #[test]
-fn a_state_diff_is_shown_without_secrets_and_a_version_is_restored() {
+fn a_state_diff_shows_values_only_on_request_and_a_version_is_restored() {
     let site = site(1, "");
     open_gate(&site);
     push_state(&site, 1, "small", "swordfish-1");
@@ -141,12 +144,18 @@ fn a_state_diff_is_shown_without_secrets_and_a_version_is_restored() {
     browser
         .wait("the outputs are listed", |page| page.contains("door\t(sensitive)") && page.contains("size\t\"large\""));
     browser.press("Show diff");
-    browser.wait_for("+ size = \"large\"");
-    let shown = browser.text();
-    assert!(shown.contains("- size = \"small\"") && shown.contains("wall.north changed"), "{shown}");
-    assert!(shown.contains("login = (redacted)") && shown.contains("api_token = (redacted)"), "{shown}");
-    assert!(shown.contains("private_ip = \"10.0.0.2\"") && shown.contains("private_key = (redacted)"), "{shown}");
-    assert!(!browser.run("return document.documentElement.outerHTML").to_string().contains("swordfish"));
+    browser.wait_for("From version 1 to version 2");
+    let names = ["~ value", "~ value", "~ api_token", "~ login", "~ private_ip", "~ private_key", "~ size"];
+    browser.wait_for_texts(".diff .line", &names);
+    let has_secret = || browser.run("return document.documentElement.outerHTML.includes('swordfish')") == true;
+    assert!(!has_secret());
+    browser.press("Show values");
+    browser.wait_for("- login = \"swordfish-1\"\n+ login = \"swordfish-2\"");
+    browser.click("#until [value='1']");
+    browser.wait_for("Both versions have the same");
+    browser.click("#from [value='2']");
+    browser.wait_for_texts(".diff .line", &names);
+    assert!(!has_secret(), "values are revealed for one comparison");
     browser.press("Restore");
     browser.press("Restore version");
     browser.wait("version 3 is current", |page| page.contains("3 current"));

@@ -7,7 +7,7 @@ use crate::browser::Browser;
 use crate::site::{fits, page, task};
 
 #[test]
-fn a_search_explains_an_instance_once() {
+fn a_search_explains_an_instance_without_polling() {
     let consul = Consul::start();
     let register = |id: &str, node: u8, status: &str, tags: &[&str]| {
         let check =
@@ -46,9 +46,10 @@ fn a_search_explains_an_instance_once() {
     assert_eq!(count("?explain=true"), 1);
     register("web-1", 1, "passing", &[]);
     browser.wait_for("lb\tapplied");
-    browser.press("Find");
     browser.wait_for("registered and passing");
-    assert_eq!(count("?explain=true"), 2);
+    assert_eq!(count("?explain=true"), 2, "the run repeats the search");
+    browser.press("Find");
+    until("Find repeats it too", || count("?explain=true") == 3);
 
     let find = |instance: &str| {
         browser.run("document.querySelector('#instance').value = ''");

@@ -70,7 +70,7 @@ pub(crate) fn fits(browser: &Browser, what: &str) {
     }
 }
 
-/// Stores a state of `idle`. Terraform marks one password in it; others only have the name of a secret.
+/// Stores a state of `idle`. Terraform marks only one of the password's copies in it.
 pub(crate) fn push_state(site: &ApiSite, serial: u64, size: &str, password: &str) {
     let attributes = json!({
         "id": "w1", "size": size, "login": password, "api_token": password, "note": "<i>kept</i>",

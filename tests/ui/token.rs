@@ -48,6 +48,7 @@ fn the_ui_prompts_for_a_token_stores_it_per_tab_and_shows_missing_roles() {
     assert_eq!(browser.run("return document.documentElement.outerHTML.includes('qrt_')"), false);
 
     // This token may do it.
+    browser.press("Close");
     browser.click("#token");
     browser.fill("#secret", &format!("{operator}{ENTER}"));
     browser.wait("the other token is used", |page| {
@@ -86,8 +87,17 @@ fn the_sign_in_dialog_explains_a_missing_wrong_or_revoked_token() {
     expect_reason(rejected);
     browser.fill("#secret", &format!("{token}{ENTER}"));
     browser.wait_for("Run now");
+    browser.wait_for_texts("#role, #token", &["read", "Signed in"]);
+    browser.click("#token");
+    browser.fill("#secret", &format!("mistyped{ENTER}"));
+    expect_reason(rejected);
+    browser.press("Go back");
+    assert_eq!(browser.run("return Object.values(sessionStorage).join()"), token.as_str());
+    assert_eq!(site.call(0, "POST", "/v1/cluster/pause", Some(&root)).0, 200);
+    browser.wait_for("The cluster is paused");
     assert_eq!(site.call(0, "DELETE", &format!("/v1/tokens/{accessor}"), Some(&root)).0, 200);
     expect_reason(rejected);
+    browser.wait("the revoked token's data is gone", |page| !page.contains("Run now") && !page.contains("is paused"));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 // Routing, and the header and banners that all pages share.
 
-import { get, onTokenRequired, signInReason, token } from "./api.js";
-import { promptForToken } from "./dialogs.js";
-import { h, formatTime, placeholder, showError, show, formatDuration, updateTimes } from "./dom.js";
-import { connect, disconnect, listen, onConnectionChange, Poll } from "./live.js";
+import { isOutage, isRefusal, onTokenRequired, signInReason, token, tryGet } from "./api.js";
+import { closeDialogs, promptForToken } from "./dialogs.js";
+import { h, formatTime, placeholder, relativeTime, showError, show, updateTimes } from "./dom.js";
+import { connect, disconnect, listen, onConnectionChange, outageText, Poll, refreshPage } from "./live.js";
 import { watchPause } from "./pause.js";
+import { roleNames } from "./permissions.js";
 
 const element = (id) => document.getElementById(id);
 // Page modules are loaded on demand, so that the first page does not wait for the others.
@@ -12,7 +13,7 @@ const FILES = ["overview", "network", "cluster", "tasks", "task", "runs", "run",
 // Milliseconds without a response before a page reports the delay.
 const SLOW_AFTER = 3000;
 let page = null;
-let seen = { at: null, since: null };
+let connection = { kind: "", label: "connecting" };
 
 function route() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
@@ -39,7 +40,7 @@ async function importPage(file, own) {
       // Some browsers cache a failed import, so each retry uses a different URL.
       return await import(`./${file}.js${attempts ? `?${attempts}` : ""}`);
     } catch {
-      if (page === own) handleError({ status: 0 });
+      if (page === own) showUnavailable(outageText({ status: 0 }), " This page will load when it responds.");
       await new Promise((resolve) => setTimeout(resolve, 2000));
     }
   }
@@ -49,38 +50,36 @@ async function importPage(file, own) {
 function stop() {
   if (!page) return;
   clearTimeout(page.slowTimer);
-  page.poll?.stop();
+  for (const poll of page.polls) poll.stop();
   page.unlisten?.();
   page.view?.leave?.();
   page = null;
 }
 
-/** Shows the age of the data if the data is stale or the agent is unreachable. */
-function showStaleness(error) {
-  const box = element("stale");
-  let text = "";
-  if (error && error.status === 0) {
-    const old = seen.at ? `Showing data from ${formatTime(seen.at)} (${formatDuration(Date.now() - seen.at)} ago).` : "";
-    text = `The agent is not responding. ${old}`;
-  } else if (seen.since) {
-    text = `This agent cannot reach a leader. Showing its local data, last confirmed at ${formatTime(seen.since)} `
-      + `(${formatDuration(Date.now() - Date.parse(seen.since))} ago).`;
-  }
-  box.hidden = !text;
-  if (box.textContent !== text) show(box, text ? h("p", {}, text) : []);
+/** Shows in the header whether the page is live, and in a banner since when it is not. */
+function showStaleness() {
+  const stale = page.polls.filter((poll) => poll.staleReason);
+  const { kind, label } = stale.length && connection.kind === "live" ? { kind: "lost", label: "stale" } : connection;
+  element("dot").className = kind;
+  show(element("live"), label);
+  element("stale").hidden = !stale.length || !page.shown;
+  if (element("stale").hidden) return;
+  const at = new Date(Math.min(...stale.map((poll) => poll.currentAt))).toISOString();
+  // A screen reader would repeat the banner whenever the age changes.
+  show(element("stale"), h("p", {}, `${stale[0].staleReason} Showing data from ${formatTime(at)}`, h("span", { "aria-hidden": "true" }, " (", relativeTime(at), ")"), "."));
 }
 
 function handleError(error) {
-  showStaleness(error);
-  if (error.status === 401) {
-    showUnavailable(error.message, " ", h("button", { type: "button", onclick: () => changeToken("") }, "Sign in"));
+  if (isRefusal(error)) {
+    page.isRefused = true;
+    showUnavailable(error.message, " ", error.status === 401 && h("button", { type: "button", onclick: () => changeToken("") }, "Sign in"));
   } else if (page.shown) {
     // Keep existing content, such as the log of a run.
-    if (error.status !== 0) showPageError(page, error);
+    if (!isOutage(error)) showPageError(page, error);
   } else if (error.status === 503 || error.status === 504) {
     showUnavailable(`This page requires a leader and will load when one is available: ${error.message} `, h("a", { href: "#/overview" }, "View cluster status"));
   } else {
-    showUnavailable(error.status === 0 ? "This page will load when the agent responds." : error.message);
+    showUnavailable(isOutage(error) ? `${outageText(error)} This page will load when the agent responds.` : error.message);
   }
 }
 
@@ -99,18 +98,14 @@ function showPageError(of, error) {
 
 const heading = (title, badge) => h("h1", {}, title, badge && [" ", badge]);
 
-function startPolling() {
-  page.poll?.stop();
-  page.poll = new Poll(page.view.refresh, page.view.interval || 5000, handleError);
-}
-
 /** Handles a URL change. Switching tabs updates the page in place, which preserves the keyboard focus. */
 function navigate() {
   declined = false;
+  closeDialogs();
   const { title, tab } = route();
   if (page?.shown && page.title === title && page.view.selectTab) {
     page.view.selectTab(tab);
-    startPolling();
+    page.polls[0].restart();
     return;
   }
   open();
@@ -132,14 +127,15 @@ async function open() {
   const main = element("main");
   main.replaceChildren(heading(title), placeholder("Loading…"));
   main.setAttribute("aria-busy", "true");
-  seen = { at: null, since: null };
-  const own = { title };
+  const own = { title, polls: [], scrollTo: history.state?.scrollY };
   page = own;
+  scrollTo(0, 0);
+  showStaleness();
   own.slowTimer = setTimeout(() => showUnavailable("Still waiting for the agent or the leader to respond. ", h("a", { href: "#/overview" }, "View cluster status")), SLOW_AFTER);
   const context = {
     /** Renders `nodes` below the page heading. */
     show(...nodes) {
-      if (page !== own) return;
+      if (page !== own || own.isRefused) return;
       // The error of the previous request no longer applies.
       if (own.hasError) showError("");
       own.hasError = false;
@@ -147,67 +143,72 @@ async function open() {
       clearTimeout(own.slowTimer);
       main.removeAttribute("aria-busy");
       show(main, heading(title, context.badge?.()), nodes);
+      if (own.scrollTo) scrollTo(0, own.scrollTo);
+      own.scrollTo = 0;
+      showStaleness();
     },
     /** A page can set this to a function that renders a badge next to the heading. */
     badge: null,
-    /** Refreshes the page. */
-    refresh: () => own.poll?.trigger(),
-    get: async (path, signal) => {
-      const response = await get(path, signal);
-      if (page === own) {
-        // Pages mix the agent's own data with the leader's, and only the latter can be stale.
-        if (!path.startsWith("v1/cluster?")) seen.since = response.since;
-        seen.at = Date.now();
-        showStaleness();
-      }
-      return response.body;
-    },
+    /** Refreshes the page as soon as the minimum delay has elapsed. */
+    refresh: () => own.polls[0]?.trigger(),
+    /** Starts the view's `refreshExtra` again, now. */
+    refreshExtra: () => own.polls[1].restart(),
   };
   const module = await importPage(file, own);
   if (page !== own) return;
   const view = create(module, context);
   own.view = view;
-  startPolling();
-  own.unlisten = listen((event) => { if (!view.isRelevant || view.isRelevant(event)) own.poll.trigger(); });
+  const refreshed = (error) => {
+    if (error) handleError(error);
+    // The view may still have data from before the refusal.
+    else if (error === null && own.isRefused) open();
+    showStaleness();
+  };
+  // A view's `refreshExtra` loads what the rest of the page must not wait for.
+  own.polls = [new Poll(view.refresh, view.interval, refreshed), view.refreshExtra && new Poll(view.refreshExtra, view.interval, showStaleness)].filter(Boolean);
+  own.unlisten = listen((event) => {
+    for (const poll of own.polls) {
+      if (event.kind === "refresh" || event.kind === "leadership") poll.restart();
+      else if (event.kind === "open" || !view.isRelevant || view.isRelevant(event)) poll.trigger();
+    }
+  });
 }
 
-// After the user dismisses the sign-in dialog, it stays closed until the next navigation.
+// After the user dismisses a sign-in dialog that opened by itself, it stays closed until the next navigation.
 let declined = false;
 async function changeToken(reason) {
   if (!await promptForToken(reason)) {
-    declined = true;
+    declined ||= Boolean(reason);
     return;
   }
   declined = false;
-  updateSignInButton();
+  showIdentity();
   connect();
   open();
-  pause.trigger();
-  showAgentName();
+  refreshPage();
 }
 
-function updateSignInButton(isRejected) {
-  element("token").textContent = token() && !isRejected ? "Signed in" : "Sign in";
+/** Shows the agent ID, the cluster name and the token's role in the header. Called again when the event stream reconnects. */
+async function showIdentity() {
+  const sent = token();
+  element("token").textContent = sent ? "Signed in" : "Sign in";
+  const [{ body: cluster }, { body: self, error } = {}] = await Promise.all([tryGet("v1/cluster"), sent ? tryGet("v1/tokens/self") : undefined]);
+  if (sent !== token()) return;
+  if (cluster) element("agent").textContent = `${cluster.observed_by}${cluster.details.high_availability ? ` · ${cluster.cluster_name}` : ""}`;
+  element("role").textContent = self ? roleNames(self).join(", ") : "";
+  if (error && !isOutage(error)) element("token").textContent = "Sign in";
 }
 
 onTokenRequired(() => {
-  updateSignInButton(true);
+  element("token").textContent = "Sign in";
+  element("role").textContent = "";
   if (!declined) changeToken(signInReason());
 });
 onConnectionChange((kind, label) => {
-  element("dot").className = kind;
-  if (element("live").textContent !== label) element("live").textContent = label;
-  if (kind === "live") showAgentName();
+  connection = { kind, label };
+  showStaleness();
+  if (kind === "live") showIdentity();
 });
-// Shows the agent ID and the cluster name in the header.
-async function showAgentName() {
-  try {
-    const { body } = await get("v1/cluster");
-    element("agent").textContent = `${body.observed_by}${body.details.high_availability ? ` · ${body.cluster_name}` : ""}`;
-  } catch {
-    // The page reports the error. The request is retried when the event stream reconnects.
-  }
-}
 
 element("token").onclick = () => changeToken("");
 element("skip").onclick = (event) => {
@@ -215,12 +216,14 @@ element("skip").onclick = (event) => {
   element("main").focus();
 };
 window.addEventListener("hashchange", navigate);
+// The browser would restore the position before the page has its content.
+history.scrollRestoration = "manual";
+window.addEventListener("scrollend", () => { if (page.shown) history.replaceState({ scrollY }, ""); });
 // Background tabs close their event stream.
 document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
 setInterval(updateTimes, 1000);
-updateSignInButton();
-const pause = watchPause();
+watchPause();
 // Preload the other pages, so that they open immediately even if the agent becomes unreachable.
 open().then(() => Promise.allSettled(FILES.map((file) => import(`./${file}.js`))));
 connect();
-showAgentName();
+showIdentity();

@@ -1,33 +1,28 @@
 // The cluster page: members, leadership history and events, as this agent sees them.
 
 import { badge, facts, h, hint, formatTime, placeholder, formatDuration, subline, table, relativeTime } from "./dom.js";
-import { get, tryGet } from "./api.js";
+import { get, isRefusal } from "./api.js";
+import { pauseCluster, resumeCluster, stepDown, toggleDrain } from "./actions.js";
 import { fetchProblems, grouped, problemList } from "./attention.js";
-import { confirmAndSend } from "./dialogs.js";
 import { listen } from "./live.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
 
 const MAX_EVENTS = 20;
 
 /** Renders a member's active runs, capacity, labels and drain button. */
-function executorCell(executor, act, denial) {
+function executorCell(executor, drain, denial) {
   if (!executor) return "";
   const { id, labels, capacity, running, drained, here } = executor;
   const labelText = Object.entries(labels).map(([name, value]) => `${name}=${value}`).join(" ");
-  const drain = () => act({
-    title: drained ? `Stop draining ${id}?` : `Drain ${id}?`,
-    text: drained ? "The leader will assign runs to this member again." : "The member will receive no new runs, even after a restart or failover. Active runs will finish.",
-    button: drained ? "Stop draining member" : "Drain member", method: "PUT", path: "v1/cluster/drain", body: { member: id, drained: !drained },
-    done: drained ? `${id} is no longer drained` : `${id} is drained`,
-  });
   return [
     here ? `${running}/${capacity} ` : "", drained ? [badge("drained", "waiting"), " "] : null,
-    actionButton(denial, { onclick: drain, "aria-label": drained ? `Stop draining ${id}` : `Drain ${id}` }, drained ? "Stop draining" : "Drain"),
+    actionButton(denial, { onclick: () => drain(executor), "aria-label": drained ? `Stop draining ${id}` : `Drain ${id}` }, drained ? "Stop draining" : "Drain"),
     labelText ? subline(labelText) : null,
   ];
 }
 
-function members(cluster, executors, act, denial) {
+function members(cluster, executors, denial) {
+  const drain = (executor) => toggleDrain(executor, executors, cluster.leader);
   const isDelegated = executors.length > 0;
   const heads = ["Member", "State", "Time in state", "Health", "Voter", ...(isDelegated ? ["Runs"] : []), "API address", "Gossip address", "Version", "Incarnation"];
   const rows = cluster.members.map((member) => ({
@@ -39,7 +34,7 @@ function members(cluster, executors, act, denial) {
       member.state_since ? relativeTime(member.state_since, "for") : "unknown",
       health(cluster, member),
       member.voter ? "yes" : "no",
-      ...(isDelegated ? [executorCell(executors.find((one) => one.id === member.id), act, denial)] : []),
+      ...(isDelegated ? [executorCell(executors.find((one) => one.id === member.id), drain, denial)] : []),
       [member.address && member.address !== member.api_address ? `${member.address} ` : "", member.api_address || "Unix socket"],
       member.gossip_address,
       member.version,
@@ -133,7 +128,8 @@ function eventList(events, known) {
     event.kind === "leadership"
       ? (event.what === "lost" ? "leader lost" : [h("b", {}, event.agent), ` became the leader in epoch ${event.epoch}`])
       : [h("b", {}, event.agent), " is ", badge(event.what)],
-    event.why ? h("span", { class: "hint" }, ` ${event.why}`) : null);
+    // The reason for a lost leader is the error of the event stream's own request.
+    event.why && event.what !== "lost" ? h("span", { class: "hint" }, ` ${event.why}`) : null);
   return [
     h("h2", {}, "Events"),
     events.length
@@ -146,7 +142,7 @@ async function fetchPastEvents(signal) {
   let after = "0-0";
   const all = [];
   for (let round = 0; round < 8; round += 1) {
-    const { body } = await get(`v1/events?format=json&kind=member,leadership&after=${after}`, signal);
+    const body = await get(`v1/events?format=json&kind=member,leadership&after=${after}`, signal);
     all.push(...body.events);
     if (body.next === after) break;
     after = body.next;
@@ -154,42 +150,60 @@ async function fetchPastEvents(signal) {
   return all.slice(-MAX_EVENTS);
 }
 
+function buttons({ leader, members: all }, { pause, denial }) {
+  const button = (text, onclick) => actionButton(denial, { key: text, onclick }, text);
+  return [h("p", { class: "buttons actions", role: "group", "aria-label": "Cluster actions" },
+    all.length > 1 && button("Step down", () => stepDown(leader)),
+    pause ? button("Resume", () => resumeCluster(pause)) : button("Pause", pauseCluster)), denialHint(denial)];
+}
+
 export function clusterPage(context) {
   let events = [];
-  let requested = false;
   let hasPastEvents = false;
-  let executors = [];
-  let denial = "";
+  // What this agent knows, and what only a leader can tell.
+  let local = null;
+  let remote = null;
   const unlisten = listen((event) => {
     if ((event.kind === "member" || event.kind === "leadership") && event.data) {
       if (!events.some((known) => known.id && known.id === event.id)) events = [...events, event.data].slice(-MAX_EVENTS);
     }
   });
-  const act = async (request) => { if (await confirmAndSend(request)) context.refresh(); };
+
+  function render() {
+    if (!local) return;
+    const { cluster, problems } = local;
+    context.show(h("div", {}, remote && cluster.leader && buttons(cluster, remote)), problemList(grouped(problems)), overview(cluster),
+      h("h2", {}, "Members"), members(cluster, remote?.executors ?? [], remote?.denial), epochs(cluster), eventList(events, hasPastEvents));
+  }
+
   return {
     interval: 3000,
     leave: unlisten,
     async refresh(signal) {
-      const [cluster, problems] = await Promise.all([context.get("v1/cluster?full=true", signal), fetchProblems("?local=true", signal)]);
-      const render = () => context.show(problemList(grouped(problems)), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, denial), denialHint(denial), epochs(cluster), eventList(events, hasPastEvents));
-      // Render local data first, in case the leader is unresponsive.
+      const [cluster, problems] = await Promise.all([get("v1/cluster?full=true", signal), fetchProblems("?local=true", signal)]);
+      if (cluster.leader !== local?.cluster.leader) context.refreshExtra();
+      local = { cluster, problems };
       render();
-      executors = cluster.leader && (await tryGet("v1/cluster/executors", signal)).body?.executors || [];
-      denial = executors.length ? (await permissions(signal))("operate") : "";
-      render();
-      if (requested) return;
-      requested = true;
-      try {
-        const known = await fetchPastEvents(signal);
-        hasPastEvents = true;
-        const ids = new Set(known.map((event) => event.id));
-        events = [...known, ...events.filter((event) => !ids.has(event.id))].slice(-MAX_EVENTS);
-        render();
-      } catch (error) {
-        if (error.name === "AbortError") throw error;
-        // Without a leader there are no earlier events. Show only new ones.
-        requested = error.status === 403;
+    },
+    async refreshExtra(signal) {
+      if (!local?.cluster.leader) {
+        remote = null;
+        return;
       }
+      try {
+        const [{ executors }, { pause }, denialFor] = await Promise.all([get("v1/cluster/executors", signal), get("v1/cluster/pause", signal), permissions(signal)]);
+        remote = { executors, pause, denial: denialFor("operate") };
+      } catch (error) {
+        if (!isRefusal(error)) throw error;
+        remote = null;
+      }
+      render();
+      if (hasPastEvents || !remote) return;
+      const known = await fetchPastEvents(signal);
+      const ids = new Set(known.map((event) => event.id));
+      events = [...known, ...events.filter((event) => !ids.has(event.id))].slice(-MAX_EVENTS);
+      hasPastEvents = true;
+      render();
     },
   };
 }

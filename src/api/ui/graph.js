@@ -2,9 +2,31 @@
 
 import { h } from "./dom.js";
 
-const [WIDTH, HEIGHT, COLUMN, GAP] = [176, 48, 232, 18];
+const [MIN_WIDTH, HEIGHT, COLUMN_GAP, GAP, PADDING] = [176, 48, 56, 18, 16];
 const mean = (numbers) => numbers.reduce((sum, one) => sum + one, 0) / numbers.length;
-const cut = (text, length) => (text.length > length ? `${text.slice(0, length - 7)}…${text.slice(-6)}` : text);
+const ruler = document.createElement("canvas").getContext("2d");
+
+/** `font` must match style.css. */
+function textWidth(text, font) {
+  ruler.font = `${font} system-ui, "DejaVu Sans", sans-serif`;
+  return Math.ceil(ruler.measureText(text).width);
+}
+
+const stateText = ({ icon, state }) => (icon ? `${icon} ${state}` : state);
+
+/** Returns each column's `x` and `width`. A column is as wide as its longest text. */
+function measureColumns(nodes) {
+  const widths = [];
+  for (const node of nodes) {
+    const needed = Math.max(textWidth(node.label, "600 13.5px"), textWidth(stateText(node), "12px")) + 2 * PADDING;
+    widths[node.column] = Math.max(widths[node.column] ?? MIN_WIDTH, needed);
+  }
+  let end = -COLUMN_GAP;
+  return Array.from(widths, (width = MIN_WIDTH) => {
+    end += COLUMN_GAP + width;
+    return { x: end - width, width, end };
+  });
+}
 
 /** Creates a layout position for each node. An edge reserves a lane in each column that it spans, so that it crosses no node. */
 function connect(nodes) {
@@ -67,34 +89,36 @@ function arrange(places) {
   return top;
 }
 
-function edge(from, to) {
-  const [start, end] = [from.column * COLUMN + WIDTH, to.column * COLUMN];
+function edge(from, to, columns) {
+  const [start, end] = [columns[from.column].end, columns[to.column].x];
   const middle = (start + end) / 2;
-  const tip = to.isLane ? `h${WIDTH + 6}` : "h5m-5 -4l5 4l-5 4";
+  const tip = to.isLane ? `h${columns[to.column].width + 6}` : "h5m-5 -4l5 4l-5 4";
   return h("path", { class: from.node.tone, d: `M${start} ${from.y}C${middle} ${from.y} ${middle} ${to.y} ${end - 6} ${to.y}${tip}` });
 }
 
-function box({ node: { id, kind, label, state, tone, icon, open }, column, y }) {
+function box({ node, y }, { x, width }) {
+  const { id, kind, label, state, tone, open } = node;
   const name = `${kind} ${label}: ${state}`;
   const onkeydown = (event) => { if (event.key === "Enter") open(); };
-  return h("g", { key: id, class: `${kind} ${tone}`, transform: `translate(${column * COLUMN} ${y - HEIGHT / 2})`, role: "link", tabindex: "0", "aria-label": name, onclick: open, onkeydown },
+  return h("g", { key: id, class: `${kind} ${tone}`, transform: `translate(${x} ${y - HEIGHT / 2})`, role: "link", tabindex: "0", "aria-label": name, onclick: open, onkeydown },
     h("title", {}, name),
-    h("rect", { width: WIDTH, height: HEIGHT, rx: kind === "source" ? HEIGHT / 2 : 7 }),
-    h("text", { x: 16, y: 21 }, cut(label, 18)),
-    h("text", { x: 16, y: 38 }, icon && `${icon} `, cut(state, 24)));
+    h("rect", { width, height: HEIGHT, rx: kind === "source" ? HEIGHT / 2 : 7 }),
+    h("text", { x: PADDING, y: 21 }, label),
+    h("text", { x: PADDING, y: 38 }, stateText(node)));
 }
 
 /** Renders the graph. Each node has a `column`, and `from`, its predecessors in earlier columns. */
 export function graph(nodes) {
   const places = connect(nodes);
   const height = arrange(places);
-  const width = Math.max(...nodes.map(({ column }) => column)) * COLUMN + WIDTH + 8;
+  const columns = measureColumns(nodes);
+  const width = columns.at(-1).end + 8;
   const heading = (kind) => {
-    const columns = nodes.filter((node) => node.kind === kind).map(({ column }) => column);
-    return columns.length ? h("text", { x: Math.min(...columns) * COLUMN, y: 16 }, `${kind}s`) : null;
+    const starts = nodes.filter((node) => node.kind === kind).map(({ column }) => columns[column].x);
+    return starts.length ? h("text", { x: Math.min(...starts), y: 16 }, `${kind}s`) : null;
   };
   return h("div", { class: "graph wide", key: "graph" }, h("svg", { width, height, viewBox: `-4 0 ${width} ${height}` },
     ["source", "task", "target"].map(heading),
-    places.map((to) => to.before.map((from) => edge(from, to))),
-    places.filter(({ isLane }) => !isLane).map(box)));
+    places.map((to) => to.before.map((from) => edge(from, to, columns))),
+    places.filter(({ isLane }) => !isLane).map((place) => box(place, columns[place.column]))));
 }

@@ -20,11 +20,11 @@ export const revisionOrigin = ({ cause, by }) => [CAUSES[cause] || cause, " by "
 export function historySection(name) {
   let [loadedFor, revisions, error] = [null, null, ""];
 
-  function row({ number, status, outcome, at, by, cause, message, commit, changes, error: rejection }) {
+  function row({ number, status, outcome, at, by, cause, message, commit, changes, diffs, error: rejection }) {
     const cells = [
       [`${number} `, revisionBadge({ status, outcome })],
       [formatTime(at), subline(revisionOrigin({ cause, by }), commit && `, commit ${commit.replace(/^(.{8})\w+/, "$1")}`)],
-      [message, changeList(changes), rejection ? h("div", { class: "error clamp" }, rejection) : null],
+      [message, changeList({ changes, diffs }), rejection ? h("div", { class: "error long" }, rejection) : null],
       status === "replaced" ? rollbackButton(name, number) : "",
     ];
     return { key: String(number), cells };
@@ -35,9 +35,10 @@ export function historySection(name) {
     /** Loads the history. `definition` is a cache key that changes with the task's revision or its outcome. */
     async load(definition, signal) {
       if (loadedFor === definition) return;
-      const response = await tryGet(`v1/tasks/${encode(name)}/history`, signal);
+      const response = await tryGet(`v1/tasks/${encode(name)}/history?diff=true`, signal);
       error = response.error?.message;
-      if (!error) [revisions, loadedFor] = [response.body.revisions, definition];
+      revisions = response.body?.revisions;
+      loadedFor = error ? null : definition;
     },
     view() {
       const list = revisions ? table(`Revisions of ${name}`, HEADS, revisions.map(row), "") : placeholder("Loading…");

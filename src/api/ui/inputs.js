@@ -1,9 +1,9 @@
 // A task's current inputs, and the input changes that led to a run.
 
-import { badge, h, hint, placeholder, table } from "./dom.js";
+import { badge, formatTime, h, hint, placeholder, table, withCode } from "./dom.js";
 import { endpoint } from "./instances.js";
 
-/** Maximum number of rows, because a service can have thousands of instances. */
+/** Number of rows until the user asks for all, because a service can have thousands of instances. */
 const ROWS = 100;
 const LABELS = { "catalog-service": "catalog service", definition: "task definition", module: "module files" };
 
@@ -35,28 +35,39 @@ export function causesView({ causes = [], more_causes: more, skipped }) {
 
 const text = (value) => (value && typeof value === "object" ? JSON.stringify(value) : String(value ?? ""));
 
+const pairs = (map) => h("span", { class: "long" }, Object.entries(map ?? {}).map((pair) => pair.join("=")).join("\n"));
+
 /** The column headings of each input, and the cells that follow an entry's key. */
 const COLUMNS = {
-  services: [["Instance", "Service", "Address", "Status", "Node", "Tags"], (of) => [of.name, endpoint(of), badge(of.status), of.node, of.tags?.join(", ")]],
+  services: [["Instance", "Service", "Address", "Status", "Node", "Tags", "Metadata"], (of) => [of.name, endpoint(of), badge(of.status), of.node, of.tags?.join(", "), pairs(of.meta)]],
   members: [["Member", "Address", "Gossip address"], (of) => [of.address, of.gossip_address]],
   catalog_services: [["Service", "Tags"], (of) => [of.join(", ")]],
 };
 
-function inputSection(name, value) {
+/** `showAll` is missing if the user has already asked for all rows. */
+function inputTable(name, value, showAll) {
   const all = Object.entries(value || {});
-  const [heads, cells] = COLUMNS[name] ?? [["Key", "Value"], (of) => [h("span", { class: "clamp" }, text(of))]];
+  const shown = showAll ? all.slice(0, ROWS) : all;
+  const [heads, cells] = COLUMNS[name] ?? [["Key", "Value"], (of) => [h("span", { class: "long" }, text(of))]];
   return [
     h("h3", {}, h("code", {}, name), ` (${all.length})`),
-    table(name, heads, all.slice(0, ROWS).map(([key, of]) => ({ key, cells: [key, ...cells(of)] })), `No ${heads[0].toLowerCase()}s.`),
-    all.length > ROWS && hint(`${all.length - ROWS} more not shown. Use the API for the full list.`),
+    table(name, heads, shown.map(([key, of]) => ({ key, cells: [key, ...cells(of)] })), `No ${heads[0].toLowerCase()}s.`),
+    shown.length < all.length && hint(`${all.length - shown.length} more not shown. `, h("button", { type: "button", onclick: showAll }, "Show all")),
   ];
 }
 
-/** Renders the inputs that a run would receive if it started now. */
-export function inputsView({ inputs, missing }) {
-  const parts = Object.entries(inputs);
-  return [
-    missing.length ? h("ul", { class: "warnings" }, missing.map((query) => h("li", { key: query }, `Waiting for data: ${query}`))) : null,
-    parts.length || missing.length ? parts.map(([name, value]) => h("section", { key: name }, inputSection(name, value))) : placeholder("The task has no inputs except its variables."),
-  ];
+/** Returns a function that renders the inputs that a run would receive if it started now. `render` redraws the page. */
+export function inputsSection(render) {
+  const expanded = new Set();
+  const showAll = (name) => !expanded.has(name) && (() => { expanded.add(name); render(); });
+  return ({ inputs, missing }, { obstacles, sync }) => {
+    const outage = obstacles.find(({ name }) => name === "source-failing");
+    const since = sync?.since ? ` since ${formatTime(sync.since)}` : "";
+    const warnings = [...missing.map((query) => `Waiting for data: ${query}`), outage && `The task is out of sync${since}, and these are its last known inputs: ${outage.advice.reason}`].filter(Boolean);
+    const parts = Object.entries(inputs).map(([name, value]) => h("section", { key: name }, inputTable(name, value, showAll(name))));
+    return [
+      warnings.length > 0 && h("ul", { class: "warnings" }, warnings.map((warning) => h("li", {}, withCode(warning)))),
+      parts.length || missing.length ? parts : placeholder("The task has no inputs except its variables."),
+    ];
+  };
 }

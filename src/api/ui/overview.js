@@ -1,6 +1,7 @@
 // The overview page: a cluster summary, the problems that need attention, and the latest runs.
 
 import { badge, h, linkTo, placeholder, relativeTime, subline, table, plural, runLink } from "./dom.js";
+import { get, tryGet } from "./api.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { changeCounts } from "./resources.js";
 import { countStatuses, statusBadge, statusOf, triggerText } from "./status.js";
@@ -72,6 +73,15 @@ function unlistedProblems(problems, tasks) {
     .sort((one, other) => one.group.localeCompare(other.group));
 }
 
+/** Leaves a source's error on that source's card only. Every agent and task that reads the source reports it too. */
+function withErrorsOnce(problems, sources = []) {
+  const isSource = ({ subject }) => subject.kind === "source";
+  const errors = sources.flatMap(({ faults }) => faults.map(({ error }) => `: ${error}`)).filter((error) => problems.some((one) => isSource(one) && one.text.includes(error)));
+  const shorten = (text) => errors.reduce((rest, error) => rest.replace(error, " (see the source's error)"), text);
+  const shortenObstacle = (obstacle) => obstacle && { ...obstacle, advice: { ...obstacle.advice, reason: shorten(obstacle.advice.reason) } };
+  return problems.map((one) => (isSource(one) ? one : { ...one, text: shorten(one.text), obstacle: shortenObstacle(one.obstacle) }));
+}
+
 function attention(problems, tasks) {
   const groups = grouped(problems);
   const omitted = new Set(groups.filter(({ subject }) => subject.kind === "task").slice(MAX_PROBLEMS));
@@ -93,19 +103,19 @@ export function overviewPage(context) {
     context.show(
       h("div", { class: "dashboard" },
         h("div", { class: "tiles" }, clusterTiles(cluster), tasksTile(tasks)),
-        h("section", { class: "attention" }, shown.length ? attention(shown, tasks) : empty)),
+        h("section", { class: "attention" }, shown.length ? attention(withErrorsOnce(shown, response?.sources), tasks) : empty)),
       tasks && latestRuns(tasks));
   }
 
   return {
     interval: 4000,
     async refresh(signal) {
-      const [cluster, local] = await Promise.all([context.get("v1/cluster?full=false", signal), fetchProblems("?local=true", signal)]);
+      const [cluster, local] = await Promise.all([get("v1/cluster?full=false", signal), fetchProblems("?local=true", signal)]);
       // Render local data early if the leader is unresponsive.
       const slow = setTimeout(() => render(cluster, cluster.leader && problems?.length ? problems : local), 500);
       try {
         // If the tasks cannot be read, one of the problems explains why.
-        [response, problems] = await Promise.all([context.get("v1/cluster/tasks", signal).catch(() => null), fetchProblems("", signal)]);
+        [{ body: response }, problems] = await Promise.all([tryGet("v1/cluster/tasks", signal), fetchProblems("", signal)]);
       } finally {
         clearTimeout(slow);
       }

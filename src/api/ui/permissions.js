@@ -32,9 +32,13 @@ function denialReason(self, role, task) {
   const enough = (scoped) => ROLES.indexOf(scoped.role) >= ROLES.indexOf(role)
     && (scoped.tasks.length === 0 || (task !== undefined && scoped.tasks.some((pattern) => matches(pattern, task))));
   if (self.roles.some(enough)) return "";
-  const has = self.roles.map((scoped) => (scoped.tasks.length ? `${scoped.role} for ${scoped.tasks.join(", ")}` : scoped.role));
-  if (has.length === 0) has.push(self.anonymous === "read" ? "read" : "no role");
-  return `requires the ${role} role; you (${self.name}) have ${has.join(" and ")}`;
+  return `requires the ${role} role; you (${self.name}) have ${roleNames(self).join(" and ")}`;
+}
+
+/** Describes each role of a response from `v1/tokens/self`. */
+export function roleNames({ roles, anonymous }) {
+  if (roles.length === 0) return [{ write: "admin", read: "read" }[anonymous] ?? "no role"];
+  return roles.map(({ role, tasks }) => (tasks.length ? `${role} for ${tasks.join(", ")}` : role));
 }
 
 /** Renders a button. A non-empty `denial` disables the button and becomes its tooltip. */

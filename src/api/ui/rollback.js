@@ -1,45 +1,30 @@
 // The rollback button, which shows the plan before it changes anything.
 
-import { h, showError, announce } from "./dom.js";
+import { h, announce } from "./dom.js";
 import { send, encode } from "./api.js";
-import { confirmDialog } from "./dialogs.js";
-import { refreshPage } from "./live.js";
+import { withDialog } from "./dialogs.js";
 import { planText, planView } from "./resources.js";
 import { actionButton, cachedDenial } from "./permissions.js";
 
-// The tasks with a rollback in progress.
-const busy = new Set();
-
-export function changeList(changes) {
+/** Renders a revision's changed settings, and the changed lines of its files. */
+export function changeList({ changes, diffs = [] }) {
   const values = ({ from, to }) => (from === undefined && to === undefined ? "" : ` ${from ?? "(not set)"} → ${to ?? "(not set)"}`);
-  return changes.map((one) => h("div", { class: "clamp" }, h("code", {}, one.name), values(one)));
+  const fileDiff = ({ file, lines }) => planText([file, ...lines].join("\n").replace(/^[-+ ]/gm, "$& "), file);
+  return [changes.map((one) => h("div", { class: "long" }, h("code", {}, one.name), values(one))), diffs.map(fileDiff)];
 }
 
-async function rollBack(name, number) {
-  if (busy.has(name)) return;
+const rollBack = (name, number) => withDialog(`Roll back ${name}${number ? ` to revision ${number}` : ""}?`, async (dialog) => {
   const path = `v1/tasks/${encode(name)}/rollback`;
-  showError("");
-  announce(`Planning the rollback of ${name}`);
-  busy.add(name);
-  refreshPage();
-  try {
-    const { id, changes, diffs = [], plan } = await send("POST", `${path}?run=inspect${number ? `&revision=${number}` : ""}`);
-    const shown = [changeList(changes), diffs.map(({ file, lines }) => planText([file, ...lines].join("\n").replace(/^[-+ ]/gm, "$& "))), planView(plan)];
-    if (await confirmDialog(`Roll back ${name}${number ? ` to revision ${number}` : ""}?`, shown, "Roll back")) {
-      const { to, reason } = await send("POST", `${path}?plan=${encode(id)}`);
-      announce(`${name} is now at revision ${to}`);
-      showError(reason && `Revision ${to} is not applied yet: ${reason}`);
-    }
-  } catch (failure) {
-    showError(failure.message);
-  }
-  busy.delete(name);
-  refreshPage();
-}
+  const planned = await dialog.wait(send("POST", `${path}?run=inspect${number ? `&revision=${number}` : ""}`), "Creating the plan…");
+  await dialog.ask([changeList(planned), planView(planned.plan)], "Roll back");
+  const { to, reason } = await dialog.send("POST", `${path}?plan=${encode(planned.id)}`);
+  announce(`${name} is now at revision ${to}`);
+  return reason && `Revision ${to} is not applied yet: ${reason}`;
+});
 
 /** Without a revision `number`, the leader chooses the last working revision. */
-export const rollbackButton = (name, number) => actionButton(cachedDenial("admin", name), { disabled: busy.has(name), onclick: () => rollBack(name, number) },
-  number ? `Roll back to ${number}` : busy.has(name) ? "Working…" : `Roll back ${name}`);
+export const rollbackButton = (name, number) =>
+  actionButton(cachedDenial("admin", name), { onclick: () => rollBack(name, number) }, number ? `Roll back to ${number}` : `Roll back ${name}`);
 
 /** Renders the button if an obstacle suggests it. */
 export const suggestedRollback = (name, obstacles) => obstacles?.some((one) => one.suggests_rollback) && rollbackButton(name);

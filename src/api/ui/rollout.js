@@ -21,7 +21,7 @@ export function chainView(name, chain) {
 /** Fetches the outputs of the task at API `path`, and returns a function that renders them. `denial` is set if the user cannot read them. */
 export async function loadOutputs(path, denial, signal) {
   const { body, error } = denial ? {} : await tryGet(`${path}/outputs`, signal);
-  const row = ([key, { value, sensitive }]) => ({ key, cells: [key, sensitive ? badge("sensitive") : h("span", { class: "clamp" }, JSON.stringify(value))] });
+  const row = ([key, { value, sensitive }]) => ({ key, cells: [key, sensitive ? badge("sensitive") : h("span", { class: "long" }, JSON.stringify(value))] });
   return () => [h("h2", {}, "Outputs"),
     body ? table("Outputs", ["Name", "Value"], Object.entries(body.outputs).map(row), "The module has no outputs.") : placeholder(error?.message ?? `Viewing outputs ${denial}.`)];
 }

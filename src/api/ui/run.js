@@ -1,15 +1,15 @@
 // The run page, with a live log.
 
-import { badge, shortId, formatBytes, facts, h, hint, formatTime, announce, show, formatDuration, subline, linkTo, relativeTime, withCallers, errorText } from "./dom.js";
+import { badge, shortId, formatBytes, facts, h, hint, formatTime, announce, show, formatDuration, subline, linkTo, relativeTime, withCallers, errorText, pageUrl } from "./dom.js";
 import { defaultStyle, renderAnsi, stripAnsi } from "./ansi.js";
-import { encode, stream } from "./api.js";
-import { cancelRun } from "./dialogs.js";
+import { encode, get, stream } from "./api.js";
+import { cancelRun } from "./actions.js";
 import { causesView, changedView } from "./inputs.js";
 import { lineClass, resourceList, summaryText, summaryView } from "./resources.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { triggerText } from "./status.js";
 
-// Maximum number of lines on the page. Older lines remain in the stored log.
+// Maximum number of styled lines. Earlier ones are shown on request, as plain text.
 const LINES_MAX = 20000;
 const STEP_HEADER = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
 const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+) to destroy)/;
@@ -50,6 +50,8 @@ class Log {
   constructor() {
     this.lines = h("pre", { key: "log", id: "log", class: "log", role: "log", "aria-live": "off", "aria-label": "Log", tabindex: "0", "data-own": "" });
     this.style = defaultStyle();
+    this.earlier = [];
+    this.showsEarlier = false;
     this.rest = "";
     this.open = null;
     this.follow = true;
@@ -76,8 +78,19 @@ class Log {
     this.open = this.rest ? this.line(this.rest, { ...this.style }) : null;
     if (this.open) fragment.append(this.open);
     this.lines.append(fragment);
-    while (this.lines.childElementCount > LINES_MAX) this.lines.firstElementChild.remove();
+    for (let excess = this.lines.childElementCount - LINES_MAX; excess > 0; excess -= 1) {
+      const first = this.lines.firstElementChild;
+      if (this.showsEarlier) first.before(`${first.textContent}\n`);
+      else this.earlier.push(first.textContent);
+      first.remove();
+    }
     this.scroll();
+  }
+
+  showEarlier() {
+    this.lines.prepend(`${this.earlier.join("\n")}\n`);
+    Object.assign(this, { earlier: [], showsEarlier: true, follow: false });
+    this.lines.scrollTop = 0;
   }
 
   line(text, style) {
@@ -136,7 +149,8 @@ export function runPage(id, context) {
   let last = null;
   let timer = null;
 
-  const cancel = () => cancelRun(run.task).then(context.refresh);
+  const cancel = () => cancelRun(run.task, run.id);
+  const showEarlier = () => { log.showEarlier(); render(); };
 
   function render() {
     if (!run) return;
@@ -149,7 +163,9 @@ export function runPage(id, context) {
       run.changed === undefined ? null : [h("h2", {}, "Input changes since the previous run"), changedView(run.changed)],
       causesView(run),
       steps(log.outline),
-      h("h2", {}, "Log"), slot, log.lines);
+      h("h2", {}, "Log"), slot,
+      log.earlier.length > 0 && hint(`The first ${log.earlier.length} lines are not shown. `, h("button", { type: "button", onclick: showEarlier }, "Show earlier lines")),
+      log.lines);
   }
 
   // Throttle summary updates, because thousands of lines can arrive at once.
@@ -212,8 +228,11 @@ export function runPage(id, context) {
       clearTimeout(timer);
     },
     async refresh(signal) {
-      if (run && run.state === "ended" && run.outcome) return;
-      ({ run } = await context.get(`v1/runs/${encode(id)}`, signal));
+      if (id === shortId(id)) {
+        const found = (await get("v1/runs?limit=1000", signal)).runs.find((one) => shortId(one.id) === id);
+        if (found) return location.replace(pageUrl("runs", found.id));
+      }
+      ({ run } = await get(`v1/runs/${encode(id)}`, signal));
       followWhenLogged();
       denial = (await permissions(signal))("operate", run.task);
       document.title = `Run ${shortId(id)} of ${run.task} – Quorate`;

@@ -1,7 +1,9 @@
 // The run list. Filters are applied on the server, so they also find older runs.
 
-import { h, linkTo, plural } from "./dom.js";
+import { errorText, h, linkTo, placeholder, plural } from "./dom.js";
+import { get, tryGet } from "./api.js";
 import { instant, Listing } from "./listing.js";
+import { refreshPage } from "./live.js";
 import { RUN_HEADS, runCells } from "./task.js";
 
 const LIMIT = 500;
@@ -25,11 +27,13 @@ export function runsPage(params, context) {
   const listing = new Listing("runs", params, render);
   const triggers = new Set();
   let tasks = null;
+  // The response for the current filters.
   let response = null;
 
   function setFilter(name, value) {
+    response = null;
     listing.setParam(name, value);
-    context.refresh();
+    refreshPage();
   }
 
   function dropdown(name, label, values) {
@@ -46,7 +50,8 @@ export function runsPage(params, context) {
   }
 
   function render() {
-    const { runs, answered_by: by } = response;
+    if (!response?.body) return context.show(form(), response ? errorText(response.error.message) : placeholder("Loading…"));
+    const { runs, answered_by: by } = response.body;
     const items = listing.search(runs, (run) => [run.task, run.id, run.error, run.asked_by]);
     const count = `${plural(items.length, "run")}${runs.length === LIMIT ? ` among the latest ${LIMIT}` : ""}`;
     context.show(form(),
@@ -59,11 +64,14 @@ export function runsPage(params, context) {
     isRelevant: (event) => event.kind !== "member",
     async refresh(signal) {
       const filters = new URLSearchParams([...params].filter(([name]) => ["task", "outcome", "trigger", "changes"].includes(name)));
-      response = await context.get(`v1/runs?limit=${LIMIT}&${filters}`, signal);
-      const { runs } = response;
+      const fresh = await tryGet(`v1/runs?limit=${LIMIT}&${filters}`, signal);
+      // The form must remain, so that the user can correct an invalid filter.
+      if (fresh.error && fresh.error.status !== 400) throw fresh.error;
+      const runs = fresh.body?.runs ?? [];
       if (!tasks || runs.some((run) => !tasks.includes(run.task))) {
-        tasks = (await context.get("v1/cluster/tasks", signal)).tasks.map((task) => task.name).sort();
+        tasks = (await get("v1/cluster/tasks", signal)).tasks.map((task) => task.name).sort();
       }
+      response = fresh;
       for (const { trigger } of runs) if (trigger) triggers.add(trigger);
       render();
     },

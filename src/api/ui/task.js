@@ -1,14 +1,15 @@
 // The task page: status, actions and tabs.
 
-import { badge, shortId, facts, h, hint, formatTime, placeholder, showError, announce, formatDuration, subline, table, linkTo, relativeTime, withCallers, withCode, pageUrl, errorText, runLink } from "./dom.js";
-import { send, get, encode, tryGet } from "./api.js";
-import { cancelRun, confirmAndSend, confirmDialog, showDialog } from "./dialogs.js";
+import { badge, shortId, facts, h, hint, formatTime, placeholder, formatDuration, subline, table, linkTo, relativeTime, withCallers, withCode, pageUrl, errorText, runLink } from "./dom.js";
+import { get, encode, tryGet } from "./api.js";
+import { cancelRun, delayNote, disable, enable, inspect, overrideGuard, runNow } from "./actions.js";
+import { confirmAndSend } from "./dialogs.js";
 import { fetchProblems, problemList } from "./attention.js";
 import { durationChart, hasFailed } from "./durations.js";
 import { CAUSES, historySection } from "./history.js";
-import { inputsView } from "./inputs.js";
+import { inputsSection } from "./inputs.js";
 import { loadInstances } from "./instances.js";
-import { changeCounts, planText, planView, resourceList, summaryText, summaryView } from "./resources.js";
+import { changeCounts, planText, resourceList, summaryText, summaryView } from "./resources.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
@@ -63,11 +64,12 @@ function drift({ task }) {
 }
 
 /** Renders the pending plan. `detail` holds the plan's views, or the reason why they are unavailable. */
-function plan(name, task, detail, act, denial) {
+function plan(name, task, detail, denial) {
   if (!task.plan) return null;
   const { id, made, agent, epoch, trigger, summary, decision } = task.plan;
   const path = `v1/tasks/${encode(name)}`;
-  const decide = (verb, title, text, button, done) => act({ title, text, button, method: "POST", path: `${path}/${verb}?plan=${encode(id)}`, done });
+  const decide = (verb, title, text, button, done) =>
+    confirmAndSend({ title, text, button, method: "POST", path: `${path}/${verb}?plan=${encode(id)}`, done, followUp: verb === "approve" && (() => delayNote(name)) });
   return h("section", { key: "plan", class: "card" },
     h("h2", {}, decision ? `Plan ${decision.approved ? "approved" : "rejected"}` : "Plan awaiting approval"),
     detail.list ? detail.list() : null,
@@ -164,26 +166,25 @@ function executor(task) {
   return task.agent && (task.activity.state === "running" ? task.agent : `${task.agent} (last run)`);
 }
 
-/** Runs a Terraform plan without applying it, and shows the result. The request blocks until Terraform exits. */
-async function inspect(name, busy) {
-  const question = `Terraform will create a plan for ${name} from the current inputs. No changes will be applied.`;
-  if (!await confirmDialog(`Inspect ${name}?`, question, "Create plan")) return;
-  showError("");
-  busy(true);
-  announce(`Inspecting ${name}`);
-  try {
-    const { inspect: found } = await send("PATCH", `v1/tasks/${encode(name)}?run=inspect`, { enabled: true });
-    await showDialog(found.changes_present ? `Planned changes for ${name}` : `No changes for ${name}`, planView(found.plan));
-  } catch (error) {
-    showError(error.message);
-  }
-  busy(false);
+function buttons({ task, definition, denial }) {
+  const { name, enabled, next, activity: { state, run } } = task;
+  const button = (text, onclick) => actionButton(denial, { key: text, onclick }, text);
+  const awaitsOperator = (cause) => next?.cause === cause && next.actor === "operator";
+  const group = h("p", { class: "buttons actions", role: "group", "aria-label": `Actions for ${name}` },
+    // The agent rejects run requests for a disabled task.
+    enabled && !awaitsOperator("guard") && button("Run now", () => runNow(task)),
+    // An operator can end a failing source's wait only after Consul lost data.
+    enabled && (awaitsOperator("guard") || awaitsOperator("source-failing")) && button("Override guard", () => overrideGuard(name)),
+    definition.module && button("Inspect", () => inspect(name)),
+    state === "running" && button("Cancel run", () => cancelRun(name, run, task.grace)),
+    enabled ? button("Disable", () => disable(task)) : button("Enable", () => enable(name)));
+  return [group, denialHint(denial)];
 }
 
 export function taskPage(name, initialTab, context) {
   const revisions = historySection(name);
-  const state = stateSection(name, context, render);
-  let inspecting = false;
+  const state = stateSection(name, render);
+  const inputsView = inputsSection(render);
   let inputs = null;
   let outputs = null;
   let instances = null;
@@ -201,38 +202,6 @@ export function taskPage(name, initialTab, context) {
     else if (body.plan.id === of.id) detail = planDetail(of.id, body);
   }
 
-  const act = async (question) => { if (await confirmAndSend(question)) context.refresh(); };
-
-  /** Asks to confirm a run. */
-  const runNow = ({ activity }) => act({
-    title: `Run ${name} now?`,
-    text: activity.state === "running" ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
-    button: "Start run", method: "POST", path: `${path}/retry`, done: `Requested a run of ${name}`,
-  });
-
-  const overrideGuard = ({ next }) => act({
-    title: `Override the guard of ${name}?`, text: `The guard has tripped: ${next.text}.`,
-    button: "Override and run", method: "POST", path: `${path}/run?override_guard=true`, done: `Requested a run of ${name}`,
-  });
-
-  function buttons(task, definition, denial, refresh) {
-    const button = (text, onclick, disabled) => actionButton(denial, { key: text, onclick, disabled }, text);
-    const running = task.activity.state === "running";
-    const isGuarded = task.next?.cause === "guard" && task.next.actor === "operator";
-    const setEnabled = (enabled) => act({
-      title: `${enabled ? "Enable" : "Disable"} ${name}?`,
-      text: enabled ? "The task will run when its condition triggers it." : `The task will not run until you enable it${running ? ". The active run will continue" : ""}.`,
-      button: enabled ? "Enable task" : "Disable task", method: "PATCH", path, body: { enabled }, done: `${name} is ${enabled ? "enabled" : "disabled"}`,
-    });
-    const group = h("p", { class: "buttons actions", role: "group", "aria-label": `Actions for ${name}` },
-      // The agent rejects run requests for a disabled task.
-      !task.enabled ? null : isGuarded ? button("Override guard", () => overrideGuard(task)) : button("Run now", () => runNow(task)),
-      definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
-      running ? button("Cancel run", () => cancelRun(name, task.grace).then(refresh)) : null,
-      task.enabled ? button("Disable", () => setEnabled(false)) : button("Enable", () => setEnabled(true)));
-    return [group, denialHint(denial)];
-  }
-
   const loadRevisions = ({ task, definition }, signal) =>
     revisions.load(JSON.stringify([definition, task.revision, task.candidate, task.events[0]?.revision_number, task.events[0]?.outcome]), signal);
 
@@ -247,7 +216,7 @@ export function taskPage(name, initialTab, context) {
     view({ task, denial }) {
       // Never show an earlier plan's text above the current plan's Approve button.
       const current = detail.text && detail.id !== task.plan?.id ? { text: null, error: "Loading…" } : detail;
-      return [statusSection(data), plan(name, task, current, act, denial),
+      return [statusSection(data), plan(name, task, current, denial),
         h("div", { key: "columns", class: "columns" }, instances?.(), lastRuns(data)),
         h("h2", {}, "Details"), taskFacts(data), chainView(name, task.rollout?.chain), outputs?.(), drift(data)];
     },
@@ -265,9 +234,9 @@ export function taskPage(name, initialTab, context) {
     id: "inputs",
     title: "Inputs",
     async load({ denial }, signal) {
-      if (!denial) inputs = (await get(`${path}/inputs`, signal)).body;
+      if (!denial) inputs = await get(`${path}/inputs`, signal);
     },
-    view: ({ denial }) => (denial ? hint(`Viewing inputs ${denial}.`) : inputs && inputsView(inputs)),
+    view: ({ task, denial }) => (denial ? hint(`Viewing inputs ${denial}.`) : inputs && inputsView(inputs, task)),
   }, {
     id: "state",
     title: "State",
@@ -277,17 +246,19 @@ export function taskPage(name, initialTab, context) {
 
   function render() {
     if (!data) return;
-    const { task, definition, denial } = data;
+    const { definition } = data;
     const tabLink = (tab) => h("a", { href: tab.id ? pageUrl("tasks", name, tab.id) : pageUrl("tasks", name), "aria-current": tab === selected && "page" }, tab.title);
     const content = selected.error ? errorText(selected.error) : selected.isLoaded ? selected.view(data) : placeholder("Loading…");
     context.show(
-      h("div", {}, definition.description ? h("p", { class: "description" }, definition.description) : null, buttons(task, definition, denial, context.refresh)),
+      h("div", {}, definition.description ? h("p", { class: "description" }, definition.description) : null, buttons(data)),
       h("nav", { class: "tabs", "aria-label": "Task sections" }, tabs.map(tabLink)),
       h("section", { key: selected.title, id: "tab", "aria-label": selected.title }, content));
   }
 
   function selectTab(id) {
     selected = tabs.find((tab) => tab.id === id) ?? tabs[0];
+    // The tab's data is as old as the user's last visit.
+    Object.assign(selected, { isLoaded: false, error: "" });
     document.title = `Task ${name}${selected.id ? `: ${selected.title}` : ""} – Quorate`;
     render();
   }
@@ -311,9 +282,9 @@ export function taskPage(name, initialTab, context) {
     selectTab,
     async refresh(signal) {
       const [{ tasks }, { task: definition, hcl }, { runs }, problems] = await Promise.all([
-        context.get(`v1/cluster/tasks?task=${encode(name)}`, signal),
-        context.get(`${path}?hcl=true`, signal),
-        context.get(`v1/runs?limit=100&task=${encode(name)}`, signal),
+        get(`v1/cluster/tasks?task=${encode(name)}`, signal),
+        get(`${path}?hcl=true`, signal),
+        get(`v1/runs?limit=100&task=${encode(name)}`, signal),
         fetchProblems(`?task=${encode(name)}`, signal),
       ]);
       const denialFor = await permissions(signal);

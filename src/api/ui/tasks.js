@@ -1,6 +1,7 @@
 // The task list, with filters that stay fast with a thousand tasks.
 
 import { badge, shortId, h, formatTime, subline, linkTo, relativeTime, withCallers, withCode } from "./dom.js";
+import { get } from "./api.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { instant, Listing } from "./listing.js";
 import { suggestedRollback } from "./rollback.js";
@@ -90,12 +91,12 @@ const ORDERS = {
 const texts = (task) => [task.name, task.source, task.condition, statusOf(task).label, task.summary.reason, task.status, task.agent, task.sync?.reason?.name, task.summary.error];
 
 /** Returns a loader for task definitions by name. Definitions are large and rarely change, so the loader caches them. */
-export function definitionCache(context) {
+export function definitionCache() {
   let known = {};
   return async (tasks, signal) => {
     const revisions = tasks.map((task) => [task.name, task.revision?.number, task.events[0]?.revision_number]).join();
     if (revisions !== known.revisions || performance.now() - known.at > 60000) {
-      const response = await context.get("v1/tasks", signal);
+      const response = await get("v1/tasks", signal);
       known = { revisions, at: performance.now(), byName: new Map(response.tasks.map((task) => [task.name, task])) };
     }
     return known.byName;
@@ -105,7 +106,7 @@ export function definitionCache(context) {
 export function tasksPage(params, context) {
   const listing = new Listing("tasks", params, render);
   let all = [];
-  const loadDefinitions = definitionCache(context);
+  const loadDefinitions = definitionCache();
   let response = null;
   let problems = [];
 
@@ -157,7 +158,7 @@ export function tasksPage(params, context) {
     interval: 5000,
     isRelevant: (event) => event.kind !== "member",
     async refresh(signal) {
-      [response, problems] = await Promise.all([context.get("v1/cluster/tasks", signal), fetchProblems("", signal)]);
+      [response, problems] = await Promise.all([get("v1/cluster/tasks", signal), fetchProblems("", signal)]);
       const troubled = worstOf("task", problems);
       const byName = await loadDefinitions(response.tasks, signal);
       all = response.tasks.map((task) => {

@@ -12,7 +12,7 @@ function inputsOf({ condition, conditions = [condition], module_input: inputs })
     if (kind === "schedule" || kind === "members") return { origin: kind, label: of.cron ?? "cluster" };
     const { inventory: source = "", datacenter = "" } = of;
     const origin = source ? `inventory ${source}` : `Consul ${datacenter}`.trim();
-    return (of.names?.length ? of.names : [of.path ?? `~ ${of.regexp}`]).map((label) => ({ origin, label, source, datacenter }));
+    return (of.names?.length ? of.names : [of.path ?? `~ ${of.regexp}`]).map((label) => ({ origin, label, source, datacenter, isRegexp: label === `~ ${of.regexp}` }));
   });
 }
 
@@ -47,7 +47,8 @@ function build(tasks, sources, worstOfTarget, detail) {
     const node = add("source", [origin, detail === "all" && label], label, [], { column: 0, state: origin, tone: report && !report.waiting ? "good" : "neutral" });
     const isStale = task.stale.some((it) => it.name === source && it.datacenter === datacenter);
     if (isStale) return Object.assign(node, { tone: "bad", state: `${origin} is stale` });
-    const fails = report?.faults.some(({ queries = [], datacenters = [] }) => !datacenter || !queries.length || datacenters.includes(datacenter));
+    const fails = report?.faults.some(({ queries = [], datacenters = [], default_datacenter: isDefault }) =>
+      !queries.length || (datacenter ? datacenters.includes(datacenter) : isDefault || !datacenters.length));
     return fails && task.isMissingInput && !task.stale.length ? Object.assign(node, { tone: "bad", state: `${origin} is failing` }) : node;
   };
   const first = Number(tasks.some(({ inputs }) => inputs.length));
