@@ -137,7 +137,7 @@ pub enum Request {
     /// Run a task. The response does not wait for the run.
     Run { caller: Caller, task: TaskName },
     /// Like [`Self::Run`], and accept the loss of instances for which the task's guard trips. With a
-    /// [`Removal::id`], the request is rejected if it would remove anything else.
+    /// [`GuardedRemoval::id`], the request is rejected if it would remove anything else.
     OverrideGuard { caller: Caller, task: TaskName, removal: Option<String> },
     /// Return what [`Self::OverrideGuard`] would remove.
     ShowRemoval { task: TaskName },
