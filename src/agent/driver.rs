@@ -163,7 +163,6 @@ fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordi
         stores_terraform_state: execution::stores_states(settings) && settings.runs.terraform.backend.is_none(),
         tasks: SchedulerSettings {
             max_parallel: settings.tasks.max_parallel,
-            spare_slots: settings.tasks.spare_slots,
             run_all_on_failover: settings.tasks.run_all_on_failover,
         },
         executor: delegation_enabled.then(|| settings.runs.executor.clone()),

@@ -165,10 +165,8 @@ pub struct TaskSettings {
     pub inventories: Vec<quorate_source::inventory::Settings>,
     /// Whether a new leader runs every task, even if nothing has changed.
     pub run_all_on_failover: bool,
-    /// Maximum number of concurrent runs.
-    pub max_parallel: usize,
-    /// The number of further runs for other devices, while hung runs hold all of `max_parallel`.
-    pub spare_slots: usize,
+    /// The configured maximum of concurrent runs, which replaces the default limits.
+    pub max_parallel: Option<usize>,
 }
 
 /// Where and how runs execute.

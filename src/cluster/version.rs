@@ -33,6 +33,10 @@ pub enum Feature {
     DirectoryCommits,
     /// An agent does not run a task with a provider address that the task has left.
     RetiredAddresses,
+    /// An executor reports that an unsuccessful attempt began no change.
+    NothingChanged,
+    /// Instance changes run early, and a revision tells a written buffer period from the default.
+    EarlyRuns,
 }
 
 impl Feature {
@@ -41,7 +45,11 @@ impl Feature {
         match self {
             Self::OrderOnly => 12,
             Self::PerService => 13,
-            Self::TypedCauses | Self::DirectoryCommits | Self::RetiredAddresses => 14,
+            Self::TypedCauses
+            | Self::DirectoryCommits
+            | Self::RetiredAddresses
+            | Self::NothingChanged
+            | Self::EarlyRuns => 14,
         }
     }
 
@@ -53,6 +61,8 @@ impl Feature {
             Self::TypedCauses => "a message with a typed cause",
             Self::DirectoryCommits => "recording a directory's commit",
             Self::RetiredAddresses => "retiring a provider address",
+            Self::NothingChanged => "reporting an attempt without changes",
+            Self::EarlyRuns => "an early run",
         }
     }
 }

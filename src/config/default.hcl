@@ -35,12 +35,12 @@ data_dir = "quorate-data"
 # The directory that contains the task directories. The agent recreates it if it is lost.
 working_dir = "sync-tasks"
 
-# The maximum number of concurrent runs. With delegated runs (see `executors`), it is the default for `capacity`.
-# Unless you set it, two more runs may start for other devices while hung runs hold all eight slots.
+# A strict maximum of concurrent runs. Without it, each device may have 8 runs and all of them 16, so that a hung device
+# delays no other. With delegated runs (see `executors`), it is the default for `capacity`.
 #: max_parallel = 8
 
 # For delegated runs: the maximum number of concurrent runs on this agent (1 to 64), and the labels that tasks can
-# select with `run_on`. Defaults to max_parallel and no labels. Use `quorate drain` to temporarily stop assigning runs
+# select with `run_on`. Defaults to max_parallel or 8, and no labels. Use `quorate drain` to temporarily stop assigning runs
 # to an agent.
 # capacity = 8
 # labels   = { site = "fra" rack = "7" }
@@ -163,11 +163,12 @@ runs {
 
 # Batches several triggers into one run. A task runs once there has been no trigger for `min`, or at most `max` after
 # the first trigger. Shorter values react faster, and longer values cause fewer runs. Does not apply to schedules.
-buffer_period {
-  enabled = true
-  min     = "5s"
-  max     = "20s"
-}
+# Without this block, tasks use these values, but a quick task applies an instance change after 250 ms.
+#: buffer_period {
+#:   enabled = true
+#:   min     = "5s"
+#:   max     = "20s"
+#: }
 
 # The time zone for schedules that do not specify one. Defaults to the leader's local time zone.
 # timezone = "Europe/Berlin"

@@ -13,7 +13,7 @@ mod cluster;
 mod condition;
 mod consul;
 mod driver;
-mod executors;
+pub(crate) mod executors;
 mod filter;
 mod http_addr;
 mod ineffective;
@@ -50,7 +50,6 @@ pub(super) use executors::warn_unused_run_on;
 pub(super) use paths::check_task_overlaps;
 pub(super) use policy::warn_unbuffered_guard;
 use quorate_core::definition::spec::Executors;
-use quorate_core::task::SchedulerSettings;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
@@ -64,9 +63,6 @@ use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, closest_match};
 use super::settings::{ApiSettings, EnvNames, Metadata, Reporting, RunSettings, Settings, Sources};
-
-/// The default `max_parallel`, which matches the default in the `task` module.
-const MAX_PARALLEL: u16 = 8;
 
 /// The environment variables, host name and current directory that a configuration is resolved with.
 #[derive(Debug, Clone, Copy)]
@@ -183,7 +179,6 @@ pub(super) fn settings(
         runs: RunSettings {
             working_dir,
             max_parallel,
-            spare_slots: if raw.max_parallel.is_some() { 0 } else { SchedulerSettings::default().spare_slots },
             executors,
             executor: executors::executor(raw, max_parallel, problems),
             logs: runs::runs(raw.runs.as_ref(), problems),
@@ -202,21 +197,22 @@ fn non_empty(raw: Option<&Spanned<String>>) -> Option<&Spanned<String>> {
     raw.filter(|raw| !raw.value.is_empty())
 }
 
-fn max_parallel(raw: &RawRoot, executors: Executors, problems: &mut Diagnostics) -> u16 {
-    let Some(configured) = &raw.max_parallel else { return MAX_PARALLEL };
+fn max_parallel(raw: &RawRoot, executors: Executors, problems: &mut Diagnostics) -> Option<u16> {
+    let configured = raw.max_parallel.as_ref()?;
     if configured.value == 0 {
         let diagnostic =
             Diagnostic::error("`max_parallel` must be 1 or more").at(&configured.span, "nothing would ever run");
-        problems.add(diagnostic.help(format!("omit it to use the default of {MAX_PARALLEL}")));
+        problems.add(diagnostic.help("omit it to use the default limits"));
     } else if executors == Executors::Leader {
-        let note =
-            Diagnostic::note("a written `max_parallel` has no spare slots, so runs that hang can use all of them");
-        let spare_slots = SchedulerSettings::default().spare_slots;
-        problems.add(note.at(&configured.key, "a strict limit").help(format!(
-            "without it, the limit is {MAX_PARALLEL}, and {spare_slots} more runs may start for other devices while those hang"
-        )));
+        let note = Diagnostic::note(
+            "a written `max_parallel` is one limit for all devices, so a hung device can delay the others",
+        );
+        problems.add(
+            note.at(&configured.key, "a strict limit")
+                .help("without it, each device may have 8 runs, and all of them 16"),
+        );
     }
-    configured.value
+    Some(configured.value)
 }
 
 fn id(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<MemberId> {

@@ -134,10 +134,8 @@ pub struct Reporting {
 pub struct RunSettings {
     /// The absolute path of the directory that contains the task directories.
     pub working_dir: PathBuf,
-    /// Maximum number of parallel runs.
-    pub max_parallel: u16,
-    /// The number of further runs for other devices while hung runs hold all slots. A configured limit has none.
-    pub spare_slots: usize,
+    /// The configured maximum of concurrent runs, which replaces the default limits.
+    pub max_parallel: Option<u16>,
     /// Which agents execute runs.
     pub executors: definition::spec::Executors,
     /// This agent's labels and capacity.
@@ -146,6 +144,13 @@ pub struct RunSettings {
     pub logs: task::LogLimits,
     /// The run environment for all tasks.
     pub env: definition::spec::RunEnv,
+}
+
+impl RunSettings {
+    /// Whether `capacity` has the value that it gets by default.
+    pub fn has_default_capacity(&self) -> bool {
+        self.executor.capacity == usize::from(crate::resolve::executors::default_capacity(self.max_parallel))
+    }
 }
 
 impl Settings {

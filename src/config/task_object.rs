@@ -71,6 +71,7 @@ pub(super) fn parse(object: &Value, context: &ObjectContext) -> Result<ParsedTas
     }
     if let (Some(task_buffer), false) = (buffer, matches!(task.spec.condition, Condition::Schedule { .. })) {
         task.spec.buffer = task_buffer;
+        task.spec.run.has_written_buffer = task_buffer == Some(Buffer::DEFAULT);
     }
     Ok(task)
 }

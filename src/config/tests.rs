@@ -174,10 +174,11 @@ fn notification_secrets_are_read_from_the_environment_and_hidden_from_runs() {
 fn the_documented_cluster_is_the_default_cluster() {
     let on: Vec<&str> = DEFAULT.lines().map(|line| line.trim_prefix("#:")).collect();
     let mut expected = good(&gossip(""));
-    expected.runs.spare_slots = 0;
+    expected.runs.max_parallel = Some(8);
+    expected.blocks.has_buffer_period = true;
     let mut documented = good(&on.join("\n"));
     let notes = std::mem::take(&mut documented.metadata.warnings);
-    assert!(matches!(&notes[..], [note] if note.message.contains("no spare slots")), "{notes:?}");
+    assert!(matches!(&notes[..], [note] if note.message.contains("one limit for all devices")), "{notes:?}");
     assert_eq!(documented, expected);
 }
 

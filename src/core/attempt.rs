@@ -59,6 +59,12 @@ pub fn matches_last_apply(start: &StartAttempt, fingerprint: Option<Fingerprint>
     fingerprint.is_some() && fingerprint == start.skip_if_fingerprint
 }
 
+/// Whether an error of a command or of Terraform says that no connection was made, in the words of OpenSSH, Go or curl.
+/// "Connection refused" alone may also come from a remote command, after a login.
+pub fn is_connect_error(error: &str) -> bool {
+    ["ssh: connect to host", "dial tcp", "Failed to connect to"].iter().any(|phrase| error.contains(phrase))
+}
+
 /// Returns the warning for a run that left these processes listening on a port, if there are any.
 pub fn killed_listener_warning(listeners: &[String]) -> Option<String> {
     (!listeners.is_empty()).then(|| {

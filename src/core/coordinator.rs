@@ -298,6 +298,11 @@ impl Coordinator {
         self.state.tasks.inputs().handle_state_check(task, may_have_resources);
     }
 
+    /// Records whether the source of a query is withholding a loss until it has confirmed it.
+    pub fn handle_confirming(&mut self, query: &Query, is_confirming: bool) {
+        self.state.tasks.inputs().handle_confirming(query, is_confirming);
+    }
+
     /// Records the queries that are currently failing, with human-readable reasons.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, QueryFault>, time: Time) {
         self.state.time = time;

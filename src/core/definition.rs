@@ -21,6 +21,7 @@ pub mod run_data;
 pub mod run_on;
 mod run_options;
 pub mod spec;
+pub(crate) mod ssh;
 
 pub use cron::{Cron, CronError};
 pub use data::{Attribute, Data, Instance, Presence, ResponseInfo};
@@ -29,7 +30,7 @@ pub use fingerprint::{Fingerprint, MODULE_HASH_LEN};
 pub use limit::Limit;
 pub use pod::{PodEndpoint, PodEndpoints};
 pub use query::{InventoryQuery, Query, QueryFault, Selector, Site, SourceId};
-pub(crate) use query_result::QueryResult;
 pub use query_result::hashed_name;
+pub(crate) use query_result::{QueryResult, common_ends};
 pub use rollout::Rollout;
 pub use spec::TaskSpec;

@@ -32,6 +32,7 @@ mod task;
 mod task_revision;
 #[cfg(test)]
 mod tests;
+mod written_buffer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +64,7 @@ use crate::definition::TaskSpec;
 pub use crate::definition::provider_addresses::{ProviderAddresses, RetiredAddress};
 use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rules::{Rule, Rules};
-use crate::task::{TaskName, definition_features};
+use crate::task::{TaskName, definition_features, has_early_runs};
 
 /// The tasks by name. Copies share their memory, so a change after a snapshot does not copy the other tasks.
 pub type TasksByName = rpds::RedBlackTreeMapSync<TaskName, Arc<Task>>;
@@ -92,6 +93,11 @@ pub struct LeaderInfo {
 }
 
 impl LeaderInfo {
+    /// Whether a revision may have `has_written_buffer`, which an older leader would drop.
+    fn may_store_written_buffer(&self) -> bool {
+        !self.stores_modules || has_early_runs(self.reader_version)
+    }
+
     /// Whether a revision may have this definition. One unreadable revision makes its whole task unreadable.
     pub fn may_store(&self, spec: &TaskSpec) -> bool {
         !self.stores_modules || definition_features(spec).all(|feature| feature.since() <= self.reader_version)

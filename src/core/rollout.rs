@@ -9,6 +9,7 @@
 //! | `progress` | what a chained task has applied, as stored by the cluster |
 //! | `order` | which instances and outputs a chained task receives, and when another task triggers it |
 //! | `failing` | which failing instances a task keeps |
+//! | `pool_size` | how large a service recently was |
 //! | [`device`] | which instances a task's device has |
 //! | [`preview`] | how a plan describes the instances that a run would add and remove |
 //! | [`wait`] | when a caller that waits for tasks may proceed |
@@ -21,6 +22,7 @@ pub(crate) mod failing;
 mod instances;
 mod order;
 mod outputs;
+pub(crate) mod pool_size;
 pub mod preview;
 mod progress;
 mod target;
@@ -41,7 +43,7 @@ pub use self::window::{ClosedWindow, TaskWindows, Window};
 use crate::definition::Rollout;
 use crate::revision::Digest;
 
-/// An agent's `target` and `window` blocks. Only the leader's blocks take effect, but each agent uses its own `checks`.
+/// An agent's top-level blocks that pace runs. Only the leader's blocks take effect, but each agent uses its own `checks`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RolloutBlocks {
     /// The `target` blocks, by name.
@@ -50,6 +52,8 @@ pub struct RolloutBlocks {
     pub checks: BTreeMap<String, String>,
     /// The `window` blocks, by name.
     pub windows: BTreeMap<String, Window>,
+    /// Whether there is a `buffer_period` block, so that no task runs early.
+    pub has_buffer_period: bool,
 }
 
 impl RolloutBlocks {

@@ -17,7 +17,9 @@
 //! | [`removal`] | what an override of a guard would remove |
 //! | [`keep`] | whether a task runs with its missing instances while its guard trips |
 //! | [`incremental`] | which runs apply only a difference |
-//! | [`retry_policy`] | when and how a failed task runs again |
+//! | [`early_runs`] | which instance changes run before the default buffer period ends |
+//! | [`retry_policy`], [`extra_attempts`] | when and how a failed task runs again |
+//! | [`device`] | whether two tasks use different devices |
 //! | [`retention`], [`run_search`] | which events a history keeps, and which of them concern a period or an instance |
 //! | [`explain`] | why a task has an instance or not |
 //! | [`timers`] | which timers and scheduled runs are due |
@@ -56,10 +58,13 @@ mod attempts;
 mod comparison;
 mod conflicts;
 pub(crate) mod default_guard;
+mod device;
 mod document;
 pub mod drift;
+mod early_runs;
 mod executor_view;
 pub mod explain;
+mod extra_attempts;
 mod failing;
 mod gate;
 mod guards;
@@ -109,6 +114,7 @@ pub use assigner::{Assigner, NoExecutor};
 pub use attempts::Attempts;
 pub use conflicts::KeyConflict;
 pub use document::InputsDocument;
+pub(crate) use early_runs::has_early_runs;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
 pub(crate) use holds::PushProgress;

@@ -26,7 +26,9 @@ pub fn write_call<'a>(call: &'a Call, version: &ClusterVersion) -> Cow<'a, Call>
             Cow::Owned(Call::CancelVersion13 { run: *run, cancelled_by: words.to_owned(), grace: *grace })
         }
         Call::Ended { from, run, attempt, end }
-            if let WireOutcome::Failure(error) | WireOutcome::InitFailure(error) = &end.outcome =>
+            if let WireOutcome::Failure(error)
+            | WireOutcome::InitFailure(error)
+            | WireOutcome::ConnectFailure(error) = &end.outcome =>
         {
             let end = RunEnd { outcome: WireOutcome::FailureVersion13(error.clone()), ..*end };
             Cow::Owned(Call::Ended { from: from.clone(), run: *run, attempt: *attempt, end })

@@ -13,10 +13,9 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
     let Settings { id, metadata: _, api, data_dir, runs, reporting, cluster, tasks: _, blocks: _, terraform, sources } =
         running;
     let ApiSettings { addr, tls, limits, access, insecure, trusted_users, audit, object_context: _ } = api;
-    let RunSettings { working_dir, max_parallel, spare_slots, executors, executor, logs, env } = runs;
+    let RunSettings { working_dir, max_parallel, executors, executor, logs, env } = runs;
     let Reporting { log, notify, telemetry } = reporting;
-    let follows_max_parallel =
-        [runs, &reloaded.runs].iter().all(|runs| runs.executor.capacity == usize::from(runs.max_parallel));
+    let follows_max_parallel = [runs, &reloaded.runs].iter().all(|runs| runs.has_default_capacity());
     let has_same_listener = (addr, tls, access) == (&reloaded.api.addr, &reloaded.api.tls, &reloaded.api.access);
     let comparisons = [
         ("id", *id != reloaded.id),
@@ -41,7 +40,7 @@ pub(super) fn changed_keys(running: &Settings, reloaded: &Settings) -> Vec<Strin
         ("consul", !is_same_consul(running, reloaded)),
         ("vault", sources.vault != reloaded.sources.vault),
         ("run_env", *env != reloaded.runs.env),
-        ("max_parallel", (*max_parallel, *spare_slots) != (reloaded.runs.max_parallel, reloaded.runs.spare_slots)),
+        ("max_parallel", *max_parallel != reloaded.runs.max_parallel),
         ("executors", *executors != reloaded.runs.executors),
         ("labels", executor.labels != reloaded.runs.executor.labels),
         ("capacity", executor.capacity != reloaded.runs.executor.capacity && !follows_max_parallel),

@@ -133,7 +133,10 @@ impl Runner {
         if matches!(
             outcome.end,
             Some(RunEnd {
-                outcome: WireOutcome::Failure(_) | WireOutcome::InitFailure(_) | WireOutcome::TimedOut(_),
+                outcome: WireOutcome::Failure(_)
+                    | WireOutcome::InitFailure(_)
+                    | WireOutcome::ConnectFailure(_)
+                    | WireOutcome::TimedOut(_),
                 ..
             })
         ) {

@@ -3,6 +3,7 @@
 //! Every module receives `services` and possibly other inputs. If the module does not declare the variable, Terraform's
 //! error points to a generated file that is unfamiliar to the operator, so the error is rewritten, as in CTS.
 
+use quorate_core::attempt::is_connect_error;
 use serde::Deserialize;
 
 /// The result of `validate`.
@@ -65,6 +66,14 @@ pub(super) fn parse_validation(task: &str, stdout: &str) -> Option<Validation> {
     Some(Validation::Invalid { explanation: missing_variables(task, &text), text })
 }
 
+/// Whether Terraform's output has errors, and each of them says that no connection was made.
+pub(super) fn has_only_connect_errors(stderr: &str) -> bool {
+    let text = format!("\n{stderr}");
+    let mut errors = text.split("\nError: ").skip(1).peekable();
+    // Terraform wraps long lines.
+    errors.peek().is_some() && errors.all(|error| is_connect_error(&quorate_cluster::text::one_line(error)))
+}
+
 fn format_diagnostic(diagnostic: &Diagnostic) -> String {
     let location = diagnostic.range.as_ref().map(|range| format!(" (on {} line {})", range.filename, range.start.line));
     let location = location.unwrap_or_default();
@@ -120,6 +129,23 @@ fn missing_variable(task: &str, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_failed_to_connect_only_if_all_its_errors_say_so() {
+        let refused = "Error: Error updating DNS record\n\n  with dns_a_record_set.web,\n\nPost \"https://fw\": dial\ntcp 10.0.0.1:443: \
+                       connect: connection refused\n\n";
+        let denied = "Error: 403 Invalid Credential\n\n";
+        for (stderr, expected) in [
+            (refused.to_owned(), true),
+            (format!("\n{refused}{refused}"), true),
+            (format!("{refused}{denied}"), false),
+            (format!("{denied}{refused}"), false),
+            ("panic: dial tcp".to_owned(), false),
+            (String::new(), false),
+        ] {
+            assert_eq!(has_only_connect_errors(&stderr), expected, "{stderr}");
+        }
+    }
 
     #[test]
     fn a_missing_module_variable_is_reported_with_a_hint() {

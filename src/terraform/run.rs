@@ -184,6 +184,8 @@ struct StepResults {
     checks: Option<CheckResults>,
     /// Whether the run ended with the error of `init`.
     has_init_failed: bool,
+    /// Whether the run ended with errors that are all about connecting.
+    has_failed_to_connect: bool,
 }
 
 impl Run {
@@ -407,6 +409,11 @@ impl Run {
         self.results.has_init_failed
     }
 
+    /// Whether the run ended with errors that all say that no connection was made.
+    pub fn has_failed_to_connect(&self) -> bool {
+        self.results.has_failed_to_connect
+    }
+
     /// The warnings of `validate` since the last call, for the log.
     pub fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.results.warnings)
@@ -510,11 +517,16 @@ impl Run {
             {
                 self.replace_plan(&output)
             }
-            _ => {
-                self.results.has_init_failed = kind == StepKind::Init;
-                Stage::Finished(Err(self.failure_message(kind, exit, &output)))
-            }
+            _ => self.fail(kind, exit, &output),
         };
+    }
+
+    /// Ends the run with the error of a step.
+    fn fail(&mut self, kind: StepKind, exit: Exit, output: &StepOutput<'_>) -> Stage {
+        self.results.has_init_failed = kind == StepKind::Init;
+        self.results.has_failed_to_connect =
+            matches!(exit, Exit::Code(_)) && diagnostics::has_only_connect_errors(output.stderr);
+        Stage::Finished(Err(self.failure_message(kind, exit, output)))
     }
 
     fn stage_after_saved_plan(&mut self, has_changes: bool, text: &str) -> Stage {

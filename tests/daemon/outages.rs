@@ -173,3 +173,28 @@ fn hung_runs_stop_another_device_only_under_a_configured_limit() {
         assert_eq!(task(agent, name)["obstacles"][0]["name"], "queued");
     }
 }
+
+#[test]
+fn extra_attempts_find_a_returned_device_and_leave_no_event_or_log() {
+    let sandbox = Sandbox::new();
+    let [calls, up] = ["calls", "up"].map(|name| sandbox.path(name));
+    let command = format!(
+        "echo $QUORATE_RUN_ID >> {}; test -e {} || {{ echo ssh: connect to host fw port 22: Connection refused >&2; exit 255; }}",
+        calls.display(),
+        up.display()
+    );
+    let agent = sandbox.start(&format!(r#"task {{ name = "fw" command = ["sh", "-c", "{command}"] {ON_MEMBERS} }}"#));
+    let runs = || fs::read_to_string(&calls).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
+    // Three attempts, an extra one after 8 s, and the first retry 2 s later. The second retry would take 20 s.
+    test_support::within(Duration::from_mins(2), "the first retry", || runs().len() >= 5);
+    until("the retry has failed", || task(&agent, "fw")["events"].as_array().is_some_and(|events| events.len() == 2));
+    fs::write(&up, "").unwrap();
+    wait_for_status(&agent, "fw", "in-sync");
+
+    let runs = runs();
+    let events = task(&agent, "fw")["events"].take();
+    let recorded: Vec<_> = events.as_array().unwrap().iter().map(|event| event["id"].as_str().unwrap()).collect();
+    assert_eq!(recorded, [&runs[5], &runs[4], &runs[0]]);
+    let has_log = |run: &String| agent.get(&format!("/v1/runs/{run}/log")).unwrap().status == 200;
+    assert_eq!([&runs[3], &runs[4]].map(has_log), [false, true]);
+}

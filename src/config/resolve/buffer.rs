@@ -8,18 +8,15 @@ use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawBuffer;
 use crate::read::Spanned;
 
-/// The default buffer period, as in CTS.
-const DEFAULT_BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
-
 /// Resolves the top-level `buffer_period`. If only `min` is set, `max` is four times `min`, as CTS documents. (CTS
 /// itself keeps 20 s because of a merge bug.)
 pub(super) fn global(raw: Option<&Spanned<RawBuffer>>, problems: &mut Diagnostics) -> Option<Buffer> {
-    let Some(raw) = raw else { return Some(DEFAULT_BUFFER) };
+    let Some(raw) = raw else { return Some(Buffer::DEFAULT) };
     let bounds = &raw.value;
     let is_enabled = bounds.enabled.as_ref().is_none_or(|it| it.value);
     is_enabled.then(|| {
-        let min = bounds.min.as_ref().map_or(DEFAULT_BUFFER.min, |it| it.value);
-        let max = bounds.min.as_ref().map_or(DEFAULT_BUFFER.max, |min| min.value.saturating_mul(4));
+        let min = bounds.min.as_ref().map_or(Buffer::DEFAULT.min, |it| it.value);
+        let max = bounds.min.as_ref().map_or(Buffer::DEFAULT.max, |min| min.value.saturating_mul(4));
         clamp_max(bounds, min, bounds.max.as_ref().map_or(max, |it| it.value), problems)
     })
 }
@@ -47,7 +44,7 @@ pub(super) fn task(
     if bounds.enabled.is_none() && bounds.min.is_none() && bounds.max.is_none() {
         return global;
     }
-    let min = bounds.min.as_ref().map_or(global.unwrap_or(DEFAULT_BUFFER).min, |it| it.value);
+    let min = bounds.min.as_ref().map_or(global.unwrap_or(Buffer::DEFAULT).min, |it| it.value);
     let max = bounds.max.as_ref().map_or(min.saturating_mul(4), |it| it.value);
     Some(clamp_max(bounds, min, max, problems))
 }

@@ -13,6 +13,7 @@ use crate::raw::RawRoot;
 use crate::raw::task::{RawRunOn, RawTask};
 use crate::read::Spanned;
 
+const CAPACITY_DEFAULT: u16 = 8;
 /// The maximum number of concurrent runs that an agent's guardian accepts.
 const CAPACITY_MAX: u16 = 64;
 /// The maximum number of labels per agent. Every load report to the leader includes them.
@@ -39,9 +40,14 @@ pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &
     selected
 }
 
-/// Resolves this agent's executor settings. `capacity` defaults to `max_parallel`, capped at the guardian's maximum.
-pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Diagnostics) -> Executor {
-    let capacity = raw.capacity.as_ref().map_or(max_parallel.min(CAPACITY_MAX), |it| it.value);
+/// Returns the default for `capacity`: `max_parallel` if it is set, capped at the guardian's maximum.
+pub(crate) fn default_capacity(max_parallel: Option<u16>) -> u16 {
+    max_parallel.map_or(CAPACITY_DEFAULT, |max| max.min(CAPACITY_MAX))
+}
+
+/// Resolves this agent's executor settings.
+pub(super) fn executor(raw: &RawRoot, max_parallel: Option<u16>, problems: &mut Diagnostics) -> Executor {
+    let capacity = raw.capacity.as_ref().map_or(default_capacity(max_parallel), |it| it.value);
     if let Some(configured) = raw.capacity.as_ref().filter(|configured| !(1..=CAPACITY_MAX).contains(&configured.value))
     {
         let (label, help) = if configured.value == 0 {

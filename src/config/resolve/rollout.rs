@@ -26,7 +26,7 @@ type Names = Spanned<Vec<Spanned<String>>>;
 
 /// Resolves all `target` and `window` blocks. `default_zone` is the top-level `timezone`.
 pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut Diagnostics) -> RolloutBlocks {
-    let mut blocks = RolloutBlocks::default();
+    let mut blocks = RolloutBlocks { has_buffer_period: raw.buffer_period.is_some(), ..RolloutBlocks::default() };
     for (name, entry) in by_name("target", raw.target.as_ref(), problems) {
         let Some(raw) = RawTarget::read(&entry.value, &format!("target.{name}"), problems) else { continue };
         let address = raw.check.as_ref().and_then(|check| check_address(check, problems));

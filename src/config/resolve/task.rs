@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{
-    Condition, GlobalDefault, InheritedDefaults, ModuleInput, RunOptions, TaskSpec, Work,
+    Buffer, Condition, GlobalDefault, InheritedDefaults, ModuleInput, RunOptions, TaskSpec, Work,
 };
 use quorate_terraform::template::looks_like_template;
 
@@ -101,10 +101,11 @@ pub(crate) fn resolve_task(
     let mut queries = condition.queries();
     queries.extend(inputs.iter().flat_map(ModuleInput::queries));
     let guards = policy::guards(task, &queries, problems);
+    let buffer = buffer::task(task.buffer_period.as_ref(), context.buffer, &condition, problems);
     let spec = TaskSpec {
         description: task.description.as_ref().map_or_default(|it| it.value.clone()),
         enabled: task.enabled.as_ref().is_none_or(|it| it.value),
-        buffer: buffer::task(task.buffer_period.as_ref(), context.buffer, &condition, problems),
+        buffer,
         retry,
         park,
         guards,
@@ -120,6 +121,7 @@ pub(crate) fn resolve_task(
             retry_later,
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
             inherited: inherited_defaults(task),
+            has_written_buffer: task.buffer_period.is_some() && buffer == Some(Buffer::DEFAULT),
             ..run_options::task(task, &work, &condition, problems)
         },
         condition,

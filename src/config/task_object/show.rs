@@ -16,7 +16,7 @@ use crate::resolve::default_grace_and_timeout;
 /// Returns a task's API object, without the keys that restrict its runs (such as `run_as`). Keys that CTS does not have
 /// appear only if set.
 ///
-/// `buffer_period` is included if it differs from the global one, and is disabled for a schedule, as in CTS.
+/// `buffer_period` is included if it is known to be the task's own, and is disabled for a schedule, as in CTS.
 ///
 /// Sensitive variables and module credentials are redacted, so the object cannot be used as a definition.
 pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
@@ -64,6 +64,7 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         skips_refresh,
         keeps_instances,
         per_service,
+        has_written_buffer,
         inherited: _,
         env: _,
         run_as: _,
@@ -79,7 +80,8 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         "lost_apply": holds_lost_apply.then_some("hold"),
         "revoke_secrets": revokes_secrets.then_some(true),
     })));
-    let buffer_period = (matches!(trigger, Condition::Schedule { .. }) || *buffer != context.buffer).then(|| {
+    let has_own_buffer = *has_written_buffer || *buffer != context.buffer;
+    let buffer_period = (has_own_buffer || matches!(trigger, Condition::Schedule { .. })).then(|| {
         let (min, max) = buffer.map_or_default(|Buffer { min, max }| (min, max));
         json!({"enabled": buffer.is_some(), "min": duration::show(min), "max": duration::show(max)})
     });

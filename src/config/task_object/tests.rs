@@ -174,3 +174,13 @@ fn an_invalid_object_is_reported_and_creates_no_task() {
     assert!(wrong(&json!([])).contains("must be an object"));
     assert!(wrong(&json!({"module": "./x", "condition": {}})).contains("needs a `name`"));
 }
+
+#[test]
+fn a_buffer_period_with_the_default_values_is_shown_only_if_it_was_written() {
+    let period = json!({"enabled": true, "min": "5s", "max": "20s"});
+    for (keys, shown) in [(json!({}), Value::Null), (json!({"buffer_period": period}), period.clone())] {
+        let spec = read(&task(&keys)).unwrap();
+        assert_eq!(spec.run.has_written_buffer, !shown.is_null());
+        assert_eq!(to_object(&spec, &context())["buffer_period"], shown);
+    }
+}

@@ -174,7 +174,7 @@ fn the_policy_block_configures_retries_and_parking() {
     assert_eq!((spec.retry.retries, spec.retry.base, spec.retry.cap), (5, s(2), s(900)));
     assert_eq!(spec.park, Some(Park { after: 3, base: s(30), cap: s(3600) }));
     assert_eq!(spec.guards, Guards { min_instances: Some(2), max_change_percent: Some(40) });
-    assert_eq!((settings.runs.max_parallel, with("", &[]).runs.max_parallel), (3, 8));
+    assert_eq!((settings.runs.max_parallel, with("", &[]).runs.max_parallel), (Some(3), None));
     assert!(errors(&task("max_change_percent = 101")).contains("from 1 to 100"));
     let cluster = |more: &str| with(&format!("high_availability {{ cluster {{ {more} gossip {{}} }} }}"), &[]).cluster;
     assert!(cluster("take_over = \"all\"").expect("a cluster").run_all_on_failover);

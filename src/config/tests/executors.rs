@@ -146,7 +146,7 @@ fn only_an_agent_that_may_run_a_task_warns_about_a_missing_provider_block() {
 }
 
 #[test]
-fn a_written_max_parallel_gets_a_note_where_it_closes_the_spare_slots() {
-    let has_note = |config: &str| format!("{:?}", good(config).metadata.warnings).contains("no spare slots");
+fn a_written_max_parallel_gets_a_note_where_it_replaces_the_default_limits() {
+    let has_note = |config: &str| format!("{:?}", good(config).metadata.warnings).contains("one limit for all devices");
     assert_eq!(["max_parallel = 8", "", &shared("max_parallel = 8", "")].map(has_note), [true, false, false]);
 }

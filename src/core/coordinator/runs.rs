@@ -152,6 +152,7 @@ impl Attempt {
         if let WireOutcome::FailedServices(failed) = &end.outcome {
             state.tasks.run(self.entry.run).record_failed_services(&self.task, failed.clone());
         }
+        state.tasks.run(self.entry.run).record_connect_failure(matches!(end.outcome, WireOutcome::ConnectFailure(_)));
         let has_init_failed = matches!(end.outcome, WireOutcome::InitFailure(_));
         let outcome: Outcome = end.outcome.into();
         if self.is_journaled {
@@ -262,10 +263,18 @@ impl Attempt {
         // A successful repeat has no event, and its log must not displace the logs of other runs.
         let has_no_event =
             || !state.tasks.view().history(&self.task).is_some_and(|it| it.is_latest_success(self.entry.run));
+        // Neither has an extra attempt that failed to connect.
+        let is_uneventful_failure = || {
+            let latest = state.tasks.view().history(&self.task).and_then(|history| history.events.front());
+            matches!(outcome, Outcome::Failure(_))
+                && !is_in_progress
+                && latest.is_some_and(|event| event.id != self.entry.run)
+        };
         match self.is_journaled {
             true if self.kind == RunKind::Apply && *outcome == Outcome::Success && has_no_event() => {
                 if self.task_exists(state) { LogAction::StoreRepeat(self.epoch) } else { LogAction::Discard }
             }
+            true if self.kind == RunKind::Apply && is_uneventful_failure() => LogAction::Discard,
             true if self.task_exists(state) && self.kind.keeps_log(outcome) => {
                 LogAction::Store { epoch: self.epoch, is_last_attempt: !is_in_progress }
             }
@@ -453,6 +462,10 @@ impl Runs {
         attempt.is_journaled = true;
         deployments::consume_confirmed_plan(&attempt.task, run, state);
         state.tasks.run(run).record_started(state.time.moment());
+        if attempt.executor.is_some() || attempt.success_report.is_some() {
+            state.tasks.run(run).record_may_outlive_leader(&attempt.task);
+            applied::record_progress(state);
+        }
         state.record_run(&attempt.task, &attempt.entry);
         state.events.record_start(&attempt.task, run, &state.tasks);
     }

@@ -107,7 +107,7 @@ impl Instance {
     /// Returns the instance's key in `services`: `ID.Node.Namespace.Datacenter` with empty parts omitted, as in CTS.
     pub fn key(&self) -> String {
         let parts = [&self.id, &self.node, &self.namespace, &self.node_datacenter];
-        let mut key = String::new();
+        let mut key = String::with_capacity(parts.iter().map(|part| part.len() + 1).sum());
         for part in parts.into_iter().filter(|part| !part.is_empty()) {
             if !key.is_empty() {
                 key.push('.');

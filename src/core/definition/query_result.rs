@@ -25,13 +25,7 @@ impl QueryResult {
     pub(crate) fn new(data: Arc<Data>, previous: Option<&Self>) -> Self {
         let (old, old_hashes) = previous.map_or_default(|it| (it.data.instances(), it.hashes.as_slice()));
         let new = data.instances();
-        let prefix_len = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-        let suffix_len = old[prefix_len..]
-            .iter()
-            .rev()
-            .zip(new[prefix_len..].iter().rev())
-            .take_while(|(old, new)| old == new)
-            .count();
+        let (prefix_len, suffix_len) = common_ends(old, new);
         let changed_hashes: Vec<(u64, u64)> =
             new[prefix_len..new.len() - suffix_len].iter().map(|it| (hashed_name(it), it.digest())).collect();
         let hashes =
@@ -49,6 +43,14 @@ impl QueryResult {
     pub(crate) fn named_instances(&self) -> impl Iterator<Item = (u64, &Instance)> {
         self.hashes.iter().map(|(name, _)| *name).zip(self.data.instances())
     }
+}
+
+/// Returns how many instances two lists have in common at their start, and then at their end.
+pub(crate) fn common_ends(old: &[Instance], new: &[Instance]) -> (usize, usize) {
+    let is_same = |(old, new): &(&Instance, &Instance)| old == new;
+    let prefix_len = old.iter().zip(new).take_while(is_same).count();
+    let suffixes = old[prefix_len..].iter().rev().zip(new[prefix_len..].iter().rev());
+    (prefix_len, suffixes.take_while(is_same).count())
 }
 
 /// Hashes an instance's identity. The hash is persisted, so it must be stable across versions and machines.

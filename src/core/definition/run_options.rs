@@ -63,6 +63,11 @@ pub struct RunOptions {
     /// The global defaults that the task block does not override. Only set for tasks in this agent's configuration.
     #[serde(skip)]
     pub inherited: InheritedDefaults,
+    /// Whether the task's own `buffer_period` has the values of the default, so that the task does not run early.
+    ///
+    /// Revisions below cluster version 14 cannot say this, so the hashes that compare files with revisions omit it.
+    #[serde(skip_serializing_if = "is_false")]
+    pub has_written_buffer: bool,
     /// Whether every condition trigger causes an apply, even with unchanged inputs, as in CTS.
     #[serde(skip_serializing_if = "is_false")]
     pub applies_unchanged: bool,

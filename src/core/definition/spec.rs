@@ -452,6 +452,11 @@ pub struct Buffer {
     pub max: Duration,
 }
 
+impl Buffer {
+    /// The default buffer period, as in CTS.
+    pub const DEFAULT: Self = Self { min: Duration::from_secs(5), max: Duration::from_secs(20) };
+}
+
 /// The retry policy for failed attempts. The defaults match CTS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {

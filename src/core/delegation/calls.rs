@@ -89,7 +89,7 @@ pub enum WireOutcome {
     Unchanged,
     Planned(String),
     Drifted(String),
-    /// A failure of either kind below cluster version 14. Only `version_13` creates and reads it.
+    /// A failure of any kind below cluster version 14. Only `version_13` creates and reads it.
     FailureVersion13(String),
     Interrupted(String),
     Cancelled(String),
@@ -99,6 +99,8 @@ pub enum WireOutcome {
     Failure(String),
     /// A failure of Terraform's `init`, which another machine may not have.
     InitFailure(String),
+    /// A failure to connect, after which an extra attempt is harmless.
+    ConnectFailure(String),
 }
 
 impl std::convert::From<Outcome> for WireOutcome {
@@ -123,9 +125,10 @@ impl std::convert::From<WireOutcome> for Outcome {
             WireOutcome::Unchanged => Self::Unchanged,
             WireOutcome::Planned(text) => Self::Planned(text),
             WireOutcome::Drifted(text) => Self::Drifted(text),
-            WireOutcome::Failure(text) | WireOutcome::InitFailure(text) | WireOutcome::FailureVersion13(text) => {
-                Self::Failure(text)
-            }
+            WireOutcome::Failure(text)
+            | WireOutcome::InitFailure(text)
+            | WireOutcome::ConnectFailure(text)
+            | WireOutcome::FailureVersion13(text) => Self::Failure(text),
             WireOutcome::Interrupted(text) => Self::Interrupted(text),
             WireOutcome::Cancelled(text) => Self::Cancelled(text),
             WireOutcome::TimedOut(text) => Self::TimedOut(text),

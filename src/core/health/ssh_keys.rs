@@ -4,12 +4,9 @@
 //! only if another agent reports that it reads the file.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
+use crate::definition::ssh::SshArguments;
 use crate::revision::Digest;
-
-/// The options of OpenSSH's client that take a value.
-const OPTIONS_WITH_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
 
 /// The user that runs `ssh`, which ignores a key that its own user shares with others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,23 +81,7 @@ impl KeyChecks {
 /// a way that is not checked, because that key may be enough.
 fn key_paths(argv: &[String]) -> Vec<&str> {
     let mut paths = Vec::new();
-    let mut words = argv.iter().map(String::as_str);
-    if !words.next().is_some_and(|program| Path::new(program).ends_with("ssh")) {
-        return paths;
-    }
-    let mut has_destination = false;
-    while let Some(word) = words.next().filter(|word| *word != "--") {
-        let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) else {
-            // Options may follow the destination. The next other word starts the remote command.
-            if std::mem::replace(&mut has_destination, true) {
-                break;
-            }
-            continue;
-        };
-        // Options can be combined, and a value can be attached, as in `-4i/etc/key`.
-        let Some(index) = letters.find(|letter| OPTIONS_WITH_VALUE.contains(letter)) else { continue };
-        let (option, attached) = letters[index..].split_at(1);
-        let value = if attached.is_empty() { words.next().unwrap_or_default() } else { attached };
+    for (option, value) in SshArguments::parse(argv).options {
         match option {
             "i" if value.starts_with('/') => paths.push(value),
             "i" => return Vec::new(),

@@ -190,10 +190,12 @@ pub fn module_directory(spec: &TaskSpec) -> Option<String> {
     Providers::default().definition(spec)?.directory().map(str::to_owned)
 }
 
-/// Returns the definition without secrets and directories, which is identical on all agents with the same files.
+/// Returns the definition without secrets, directories and `has_written_buffer`, which is identical on all agents with
+/// the same files.
 pub(super) fn portable_spec(spec: &TaskSpec) -> TaskSpec {
     let (mut portable, _) = Secrets::split(spec);
     portable.working_dir = PathBuf::new();
+    portable.run.has_written_buffer = false;
     for program in programs(&mut portable).into_iter().flatten() {
         *program = file_name(program).to_owned();
     }

@@ -242,6 +242,7 @@ impl<'a> Reconciler<'a> {
             // The reason why the files wait may have changed.
             self.registry.mark_changed(name);
         }
+        self.registry.adopt_written_buffer(name, self.leader);
         self.registry.record_new_blocks(name, at);
     }
 

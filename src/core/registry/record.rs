@@ -230,8 +230,10 @@ impl TaskRecord {
 pub fn hash(spec: &TaskSpec) -> Hash {
     let is_named_after_task = spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str());
     let working_dir = if is_named_after_task { PathBuf::new() } else { spec.working_dir.clone() };
+    let mut spec = TaskSpec { working_dir, ..spec.clone() };
+    spec.run.has_written_buffer = false;
     // Serializing plain data to memory cannot fail.
-    let json = serde_json::to_vec(&TaskSpec { working_dir, ..spec.clone() }).unwrap_or_default();
+    let json = serde_json::to_vec(&spec).unwrap_or_default();
     quorate_proto::hex(&blake3::hash(&json).as_bytes()[..16])
 }
 

@@ -52,7 +52,10 @@ impl Task {
             return self.last_success_before_failed(latest).or(Some(latest));
         }
         // Files that appear during a run also create revisions, but the operator wants to undo the last edit.
-        let last_edit = self.revisions.windows(2).rposition(|pair| !pair[1].differs_only_in_run_files(&pair[0]));
+        // So does an upgrade, for a written buffer period.
+        let last_edit = self.revisions.array_windows().rposition(|[before, revision]| {
+            !revision.differs_only_in_run_files(before) && !revision.differs_only_in_written_buffer(before)
+        });
         let before_edit = &self.revisions[..last_edit.map_or(0, |index| index + 1)];
         self.last_working(before_edit).or_else(|| self.last_working(&self.revisions[..self.revisions.len() - 1]))
     }

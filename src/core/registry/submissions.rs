@@ -148,6 +148,7 @@ impl TaskRegistry {
         let task = self.entry(&spec.name);
         let mut revision = TaskRevision::new(spec, &self.local_config.machine().providers);
         self.add_known_blocks(&mut revision);
+        revision.spec.run.has_written_buffer &= leader.may_store_written_buffer();
         if !leader.stores_modules {
             return revision;
         }
@@ -197,7 +198,7 @@ impl TaskRegistry {
                     revisions: Vec::new(),
                 };
             }
-            if !task.latest().is_some_and(|it| it.rejection.is_none() && it.digest() == revision.digest()) {
+            if !task.latest().is_some_and(|it| it.rejection.is_none() && it.defines_same_as(&revision)) {
                 task.push(revision);
             }
         });
@@ -249,7 +250,7 @@ impl TaskRegistry {
                 let target = number.map_or_else(|| task.rollback_target(), |number| task.revision_by_number(number));
                 let target =
                     target.filter(|it| it.rejection.is_none()).ok_or(RegistryError::NoRevision(name.clone()))?;
-                (TaskRevision::clone(target), RevisionCause::Rollback)
+                (self.rollback_revision(target, leader), RevisionCause::Rollback)
             }
             Source::Upgrade => {
                 let desired = task.desired().ok_or_else(unknown_task)?;

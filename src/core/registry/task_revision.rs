@@ -290,7 +290,19 @@ impl TaskRevision {
             && (self.id().is_some() || portable_spec(&self.spec).work == portable_spec(&other.spec).work)
     }
 
-    /// Hashes everything that the revision defines.
+    /// Whether two revisions define the same, including `has_written_buffer`.
+    pub fn defines_same_as(&self, other: &Self) -> bool {
+        self.spec.run.has_written_buffer == other.spec.run.has_written_buffer && self.digest() == other.digest()
+    }
+
+    /// Whether the files created this revision only to change `has_written_buffer`.
+    pub(crate) fn differs_only_in_written_buffer(&self, before: &Self) -> bool {
+        self.cause == RevisionCause::Edit
+            && self.spec.run.has_written_buffer != before.spec.run.has_written_buffer
+            && self.digest() == before.digest()
+    }
+
+    /// Hashes everything that the revision defines, apart from `has_written_buffer`.
     pub fn digest(&self) -> Digest {
         self.digest_with(&self.spec)
     }
@@ -344,7 +356,11 @@ impl TaskRevision {
 
     /// Returns the names of the keys, variables, files and providers that differ from an earlier revision.
     pub fn changes_from(&self, before: &Self) -> Vec<String> {
-        let mut names: Vec<String> = self.differences(before).into_iter().collect();
+        let mut names = self.differences(before);
+        if self.spec.run.has_written_buffer != before.spec.run.has_written_buffer {
+            names.insert("buffer_period".to_owned());
+        }
+        let mut names = Vec::from_iter(names);
         if self.uploaded_program != before.uploaded_program && !names.iter().any(|name| name == "command") {
             names.push("command".to_owned());
         }

@@ -9,6 +9,7 @@ mod repository;
 mod returns;
 mod rollback;
 mod version;
+mod written_buffer;
 
 use super::*;
 use crate::definition::spec::{Condition, TerraformWork, Work};

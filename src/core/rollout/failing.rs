@@ -7,10 +7,12 @@
 //! Nothing is stored. A new leader finds the instances in what the task has applied, and restarts the timers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
+use super::pool_size::RecentPool;
 use crate::definition::spec::Guards;
 use crate::definition::{Instance, Query, QueryResult, TaskSpec};
 
@@ -53,29 +55,14 @@ pub(crate) struct FailingInstances {
     /// Since when each instance has been kept while its service had a passing one. An expired entry remains until the task
     /// has removed its instance.
     timers: BTreeMap<u64, Duration>,
-    /// By service, in lower case. Only `per_service` needs them.
-    recent_pools: BTreeMap<String, RecentPool>,
+    /// The most instances that passed or were kept at once within the [`WINDOW`], by service in lower case. Only
+    /// `per_service` needs them.
+    recent_pools: Arc<BTreeMap<String, RecentPool>>,
+    /// The digests of the responses, if they alone gave `recent_pools` their current sizes. Every scheduling pass decides
+    /// again, and most find the same responses.
+    counted_digests: Vec<u64>,
     expires_at: Option<Duration>,
     has_released: bool,
-}
-
-/// The most instances of a service that passed or were kept at once within the [`WINDOW`].
-#[derive(Debug, Default, Clone)]
-struct RecentPool {
-    current: usize,
-    /// The larger earlier sizes, each with the time at which it stops counting.
-    peaks: Vec<(usize, Duration)>,
-}
-
-impl RecentPool {
-    fn size(&self, now: Duration) -> usize {
-        self.peaks.iter().filter(|(_, until)| now < *until).map(|(size, _)| *size).fold(self.current, usize::max)
-    }
-
-    fn record(&mut self, size: usize, now: Duration) {
-        self.peaks.push((std::mem::replace(&mut self.current, size), now + WINDOW));
-        self.peaks.retain(|(peak, until)| *peak > size && now < *until);
-    }
 }
 
 /// The distinct instances of one service, across all blocks and sites of a task.
@@ -113,8 +100,16 @@ impl FailingInstances {
         let was_kept = |name: &u64| self.names.contains(name);
         let still_failing = candidates.iter().map(|(_, name, _)| *name).filter(was_kept).collect_set();
         candidates.retain(|(query, ..)| may_keep(query));
-        if !candidates.is_empty() || policy == KeepPolicy::PerService {
+        if !candidates.is_empty() {
             next = self.decide_among(&candidates, policy, responses, now);
+        } else if policy == KeepPolicy::PerService {
+            let digests: Vec<_> = responses.iter().map(|(_, result)| result.digest).collect();
+            next.recent_pools = if self.counted_digests == digests {
+                Arc::clone(&self.recent_pools)
+            } else {
+                self.decide_among(&[], policy, responses, now).recent_pools
+            };
+            next.counted_digests = digests;
         }
         // An override or an expired timer is no sign of a recovery.
         let is_released = |name: &u64| !next.names.contains(name) && !next.timers.contains_key(name);
@@ -153,7 +148,7 @@ impl FailingInstances {
                 if started_at + WINDOW <= now {
                     continue;
                 }
-                let peaks = recent_pool.into_iter().flat_map(|pool| &pool.peaks).map(|(_, until)| *until);
+                let peaks = recent_pool.into_iter().flat_map(RecentPool::expiries);
                 next.expires_at =
                     peaks.filter(|until| now < *until).chain([started_at + WINDOW]).chain(next.expires_at).min();
             }
@@ -165,9 +160,9 @@ impl FailingInstances {
                 let size =
                     services.get(name).map_or(0, |it| it.passing.len() + it.applied.intersection(&next.names).count());
                 let mut pool = self.recent_pools.get(name).cloned().unwrap_or_default();
-                pool.record(size, now);
+                pool.record(size, WINDOW, now);
                 if pool.size(now) > 0 {
-                    next.recent_pools.insert(name.clone(), pool);
+                    Arc::make_mut(&mut next.recent_pools).insert(name.clone(), pool);
                 }
             }
         }

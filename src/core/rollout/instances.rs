@@ -3,7 +3,7 @@
 //! A typical change affects only a few instances. The list is therefore split into content-defined chunks, and only the
 //! chunks that changed are compressed again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::BufReader;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl Instances {
     pub(super) fn new(list: Arc<Vec<Instance>>, previous: Option<&Self>) -> Self {
         let mut buffer = String::new();
         let ids: Arc<[InstanceId]> = list.iter().map(|instance| id(instance, &mut buffer)).collect();
-        let id_set = Arc::new(ids.iter().copied().collect_set());
+        let same_ids = previous.filter(|previous| previous.ids == ids).map(|previous| Arc::clone(&previous.id_set));
+        let id_set = same_ids.unwrap_or_else(|| Arc::new(ids.iter().copied().collect()));
         let instances = Self { list, ids, id_set, chunks: Vec::new() };
         if instances.list.len() < MIN_CHUNKED_LEN {
             return instances;
@@ -67,6 +68,19 @@ impl Instances {
     pub(super) fn equals(&self, instances: &[&Instance]) -> bool {
         let is_same = |(a, b): (&Instance, &&Instance)| std::ptr::eq(a, *b) || a == *b;
         self.list.len() == instances.len() && self.list.iter().zip(instances).all(is_same)
+    }
+
+    /// Whether runs would receive the same from both lists, which may still differ in the output of checks.
+    pub(super) fn has_same_inputs(&self, other: &Self) -> bool {
+        let no_meta = BTreeMap::new();
+        let is_same = |(one, other): (&Instance, &Instance)| one.attributes(&no_meta) == other.attributes(&no_meta);
+        let has_same_chunk =
+            |index: usize| self.chunks.get(index).is_some_and(|chunk| other.chunks.get(index) == Some(chunk));
+        let mut slices = self.chunk_slices().zip(other.chunk_slices()).enumerate();
+        Arc::ptr_eq(&self.list, &other.list)
+            || self.ids == other.ids
+                && slices
+                    .all(|(index, ((_, one), (_, other)))| has_same_chunk(index) || one.iter().zip(other).all(is_same))
     }
 
     pub(super) fn to_chunks(&self) -> Vec<Chunk> {

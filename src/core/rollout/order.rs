@@ -85,6 +85,8 @@ pub struct RolloutOrder {
 struct DependencyNode {
     position: ChainPosition,
     progress: DependencyProgress,
+    /// What the next leader would load, if that is known.
+    saved_progress: Option<DependencyProgress>,
     /// The IDs of the instances that the task is guaranteed to have and may have, cached from `progress`.
     definitely_applied: IdSet,
     possibly_applied: IdSet,
@@ -171,6 +173,7 @@ impl RolloutOrder {
         let node = |(task, progress): (TaskName, DependencyProgress)| {
             let mut node = DependencyNode::default();
             node.load(progress, restore_epoch);
+            node.saved_progress = Some(node.progress.clone());
             (task, node)
         };
         Self { rules, epoch, nodes: stored.into_iter().map(node).collect_map(), ..Self::default() }
@@ -186,6 +189,7 @@ impl RolloutOrder {
         self.nodes.entry(task.clone()).or_default().load(progress, restore_epoch);
         self.has_current_positions = false;
         self.update(task, |_| ());
+        self.require_save(task);
     }
 
     /// Makes pools wait for every source. `start -once` and `-inspect` must not report success for stale data.
@@ -195,6 +199,8 @@ impl RolloutOrder {
 
     /// Invalidates the chain positions if they depend on this task, which was added, changed or removed.
     pub fn record_definition(&mut self, task: &TaskSpec) {
+        // The record of a removed task is deleted.
+        self.forget_saved(&task.name);
         if needs_position(task) || self.nodes.contains_key(&task.name) || self.dependencies.contains(&task.name) {
             self.has_current_positions = false;
         }
@@ -229,6 +235,8 @@ impl RolloutOrder {
             let is_new = !self.nodes.contains_key(&task);
             let upstream_successes = self.triggering_successes(&position);
             let node = self.nodes.entry(task.clone()).or_default();
+            // The successes of a task without dependents may not be stored yet.
+            self.unsaved.extend((!position.dependents.is_empty()).then(|| task.clone()));
             node.position = position;
             if is_new {
                 // Runs that succeeded before the task was added do not trigger it.
@@ -386,11 +394,27 @@ impl RolloutOrder {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns the next record to persist. A `None` value means that the record must be deleted.
+    /// Returns the next record to persist. A `None` value means that the record must be deleted. A record lists all
+    /// instances, so it is omitted while the next leader would learn nothing from it.
     pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&DependencyProgress>)> {
-        let task = self.unsaved.pop_first()?;
-        let progress = self.nodes.get(&task).map(|node| &node.progress);
+        let nodes = &self.nodes;
+        let task = std::iter::from_fn(|| self.unsaved.pop_first())
+            .find(|task| !nodes.get(task).is_some_and(DependencyNode::is_saved))?;
+        let progress = self.nodes.get_mut(&task).map(|node| &*node.saved_progress.insert(node.progress.clone()));
         Some((task, progress))
+    }
+
+    /// Has a task's record persisted now, whatever changed.
+    pub(crate) fn require_save(&mut self, task: &TaskName) {
+        self.forget_saved(task);
+        self.unsaved.extend(self.nodes.contains_key(task).then(|| task.clone()));
+    }
+
+    /// Has a task's record persisted with its next update, because the store may not have the previous one.
+    pub(crate) fn forget_saved(&mut self, task: &str) {
+        if let Some(node) = self.nodes.get_mut(task) {
+            node.saved_progress = None;
+        }
     }
 
     /// Returns the query result that a task receives in place of the source's response.
@@ -653,6 +677,15 @@ impl DependencyNode {
         let is_restored = progress.epoch < restore_epoch.0;
         self.progress = progress;
         self.update(if is_restored { DependencyProgress::mark_restored } else { |_: &mut DependencyProgress| () });
+    }
+
+    /// Whether the stored record tells the next leader all that the current one would. Only its dependents care which
+    /// run was a task's latest success.
+    fn is_saved(&self) -> bool {
+        self.saved_progress.as_ref().is_some_and(|saved| {
+            (self.progress.success == saved.success || self.position.dependents.is_empty())
+                && self.progress.adds_nothing_to(saved)
+        })
     }
 
     fn update(&mut self, change: impl FnOnce(&mut DependencyProgress)) {

@@ -8,7 +8,7 @@
 //! An attempt is recorded in the same step that chooses its inputs, so no other task can choose in between. The record
 //! is committed before the journal entry, which is required to start a process. This is why progress is separate from
 //! the task history, which is stored after a run and contains no instances that a new leader could pass to an earlier
-//! task.
+//! task. An attempt with the instances that are already recorded is stored only if it may outlive its leader.
 
 mod stored;
 
@@ -267,6 +267,43 @@ impl DependencyProgress {
         self.at_success = Some((Some(run), last_applied));
     }
 
+    /// Whether a leader that loads `saved` knows the same about the task, apart from `success` and the output of checks. An
+    /// attempt adds nothing if the task is the same after it, whatever its outcome.
+    pub(super) fn adds_nothing_to(&self, saved: &Self) -> bool {
+        let Self {
+            provenance,
+            outputs,
+            outputs_changed_by,
+            handled_successes,
+            certain,
+            possible,
+            baseline,
+            hashes,
+            service_failures,
+            attempt,
+            epoch: _,
+            success: _,
+            at_success: _,
+            unknown: _,
+        } = self;
+        let changes_nothing = |attempt: &ChainAttempt| {
+            attempt.upstream_successes == *handled_successes
+                && attempt.hashes == *hashes
+                && attempt.keeps_baseline == baseline.is_some()
+                && have_same_inputs(Some(&attempt.instances), Some(possible))
+        };
+        saved.attempt.is_none()
+            && (provenance, outputs, outputs_changed_by)
+                == (&saved.provenance, &saved.outputs, &saved.outputs_changed_by)
+            && (handled_successes, hashes, service_failures)
+                == (&saved.handled_successes, &saved.hashes, &saved.service_failures)
+            && attempt.as_ref().is_none_or(changes_nothing)
+            && *certain == saved.certain
+            && have_same_inputs(Some(possible), Some(&saved.possible))
+            && have_same_inputs(self.last_applied(), saved.last_applied())
+            && have_same_inputs(baseline.as_ref(), saved.baseline.as_ref())
+    }
+
     /// Returns the record to store if the instances do not fit in a register. The next leader treats it like a restored
     /// record.
     #[must_use]
@@ -281,6 +318,15 @@ impl DependencyProgress {
             ..self.clone()
         }
     }
+}
+
+/// Whether runs would receive the same from two lists.
+fn have_same_inputs(one: Option<&InstancesByQuery>, other: Option<&InstancesByQuery>) -> bool {
+    let Some((one, other)) = one.zip(other) else { return one.is_none() && other.is_none() };
+    let is_same = |((query, instances), (other_query, other)): (&(Query, Instances), &(Query, Instances))| {
+        query == other_query && instances.has_same_inputs(other)
+    };
+    one.len() == other.len() && one.iter().zip(other).all(is_same)
 }
 
 pub(super) fn entries(by_query: &InstancesByQuery) -> impl Iterator<Item = ListedInstance<'_>> {

@@ -389,7 +389,9 @@ impl ChangeCounts {
     }
 
     fn compare_instances(&mut self, before: &[Instance], after: &[Instance]) {
-        for ((service, _), change, instance, old) in differences(&instances(before), &instances(after)) {
+        let (prefix_len, suffix_len) = crate::definition::common_ends(before, after);
+        let [before, after] = [before, after].map(|list| instances(&list[prefix_len..list.len() - suffix_len]));
+        for ((service, _), change, instance, old) in differences(&before, &after) {
             self.record(ChangedKind::Service, service, change);
             // Changes in health check output would drown out the relevant ones.
             if old.is_none_or(|old| old.digest() != instance.digest()) {

@@ -117,6 +117,7 @@ pub(super) fn store(task_state: &mut TaskState, keeping: Option<Keeping>, source
         && !matches!(task_state.definition.spec.condition, Condition::Schedule { .. })
     {
         task_state.add_trigger(Trigger::Services, task_state.definition.spec.buffer, at);
+        task_state.pending.iter_mut().for_each(|pending| pending.early = None);
     }
 }
 

@@ -257,6 +257,7 @@ impl Inputs {
     pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
         let mut portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
         portable.run.rollout.outputs = self.exports_outputs;
+        portable.run.has_written_buffer = false;
         hash_json(&(portable, self.document(task), self.trigger_only_data(task)))
     }
 }

@@ -123,7 +123,7 @@ fn needs_capacity_of(
     at: Moment,
 ) -> bool {
     let Some(assigner) = scheduler.assigner() else {
-        return scheduler.slots.would_free_one_for(waiting, task_states, at.mono);
+        return scheduler.slots.would_free_one_for(waiting, check, task_states);
     };
     let Some(executor) = &check.last_run.executor else { return false };
     matches!(waiting.no_executor_reason, Some(NoExecutor::AtCapacity(_)))

@@ -1,7 +1,7 @@
 //! Decides which ready task starts next and on which agent, and starts it. All runs start in this module.
 //!
 //! Tasks start in the order of `task_state/queue.rs`. The scheduler allocates the resources that runs compete for: this
-//! agent's `max_parallel` processes, member capacity, and targets. The [`gate`](super::gate) decides whether a task is
+//! agent's slots, member capacity, and targets. The [`gate`](super::gate) decides whether a task is
 //! ready.
 
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
 use super::applied::AttemptBasis;
+use super::extra_attempts::UnreachableTasks;
 use super::input_changes::AttemptInputs;
 use super::slots::Slots;
 use super::sources::Sources;
@@ -29,21 +30,12 @@ use crate::definition::spec::Retry;
 use crate::rollout::{RolloutBlocks, Targets, WaitingSince};
 
 /// Settings of the scheduler.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SchedulerSettings {
-    /// The maximum number of concurrent processes. A higher value lets a new leader catch up sooner, but increases the
-    /// load on the machine and on external APIs. 0 is treated as 1.
-    pub max_parallel: usize,
-    /// The number of further processes for other devices, while hung runs hold all of `max_parallel`.
-    pub spare_slots: usize,
+    /// The configured maximum of concurrent processes, which replaces the default limits. 0 is treated as 1.
+    pub max_parallel: Option<usize>,
     /// Whether a new leader runs every task even if nothing changed, as CTS does.
     pub run_all_on_failover: bool,
-}
-
-impl Default for SchedulerSettings {
-    fn default() -> Self {
-        Self { max_parallel: 8, spare_slots: 2, run_all_on_failover: false }
-    }
 }
 
 /// The lease that is needed to start runs, and the capacity for them.
@@ -63,6 +55,8 @@ pub(super) struct Scheduler {
     pub(super) targets: Targets,
     /// Limits the processes if everything runs locally.
     pub(super) slots: Slots,
+    /// The tasks that failed to connect to their device.
+    pub(super) unreachable: UnreachableTasks,
     /// Chooses executors. If `None`, everything runs locally.
     pub(super) assigner: Option<Assigner>,
     rng: StdRng,
@@ -84,7 +78,8 @@ impl Scheduler {
             version: ClusterVersion::default(),
             blocks: RolloutBlocks::default(),
             targets: Targets::default(),
-            slots: Slots::new(settings),
+            slots: Slots::new(settings.max_parallel),
+            unreachable: UnreachableTasks::default(),
             assigner: None,
             rng: StdRng::from_seed(seed),
         }
@@ -156,14 +151,15 @@ impl Scheduler {
         }
     }
 
-    /// Returns the next deadline at which a waiting task may get a slot, executor or target, and the reason.
+    /// Returns the next deadline at which a task may get a slot, executor, target or extra attempt, and the reason.
     pub(super) fn poll_timeout(&self, now: Duration) -> Option<(Duration, &'static str)> {
         let executor = match &self.assigner {
             Some(assigner) => assigner.poll_timeout(now).map(|at| (at, "executor wait expired")),
-            None => self.slots.spare_slots_open_at().filter(|at| *at > now).map(|at| (at, "spare slots open")),
+            None => self.slots.poll_timeout().filter(|at| *at > now).map(|at| (at, "another run may start")),
         };
         let target = self.targets.poll_timeout().map(|at| (at, "min_interval elapsed"));
-        executor.into_iter().chain(target).min()
+        let extra_attempt = self.unreachable.poll_timeout().map(|at| (at, "extra attempt"));
+        [executor, target, extra_attempt].into_iter().flatten().min()
     }
 
     // Starting runs.
@@ -186,8 +182,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns a ready one-off run that needs no executor. A caller is waiting for it, so it is exempt from
-    /// `max_parallel`.
+    /// Returns a ready one-off run that needs no executor. A caller is waiting for it, so it needs no
+    /// slot.
     fn next_local_one_off(&self, task_states: &TaskStates) -> Option<TaskStateId> {
         let is_local = |one_off: &PendingOneOff| !self.needs_executor(one_off);
         task_states.one_off_ids().find(|id| {
@@ -231,7 +227,8 @@ impl Scheduler {
             (None, Some(one_off)) => one_off.into_run(epoch, at),
             (None, None) => {
                 let trigger = pending.as_ref().map_or(Trigger::Request, |pending| pending.trigger);
-                Run::new(self.new_run_id(), trigger, epoch, task_state.schedule.start_time(trigger, at))
+                let run = Run::new(self.new_run_id(), trigger, epoch, task_state.schedule.start_time(trigger, at));
+                Run { is_extra: pending.as_ref().is_some_and(|pending| pending.is_extra), ..run }
             }
         };
         if run.kind == RunKind::Terraform {

@@ -168,7 +168,10 @@ pub(crate) fn new_queries<'a>(
 }
 
 fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
-    names.collect_set().into_iter().cloned().collect_set()
+    // Instances are sorted, so most repeat the node or service of their neighbor.
+    let mut names: Vec<_> = names.collect();
+    names.dedup();
+    names.into_iter().collect_set().into_iter().cloned().collect_set()
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::definition::{
     Data, Fingerprint, Instance, Query, QueryFault, QueryResult, ResponseInfo, Site, TaskSpec, hashed_name,
 };
 use crate::rollout::failing::KeptByQuery;
+use crate::rollout::pool_size::ServiceSizes;
 use crate::rollout::wait::{PASSING, Waits};
 use crate::rollout::{ChangedInputs, InstanceChanges, KeptInstances, RolloutOrder};
 use crate::task::task_state::TaskState;
@@ -44,6 +45,10 @@ pub(super) struct Sources {
     accepted_hidden: BTreeSet<Query>,
     /// The queries whose wait for lost entries an override has ended, until their next response.
     ended_waits: BTreeSet<Query>,
+    /// The queries whose source is withholding a loss until it has confirmed it.
+    confirming: BTreeSet<Query>,
+    /// The recent numbers of passing instances in each query's responses.
+    service_sizes: BTreeMap<Query, ServiceSizes>,
     /// The name under which the agents register in Consul.
     own_service: String,
     /// The queries that are currently failing, and why.
@@ -86,6 +91,7 @@ impl Sources {
         }
         let result = QueryResult { failing, ..QueryResult::new(Arc::clone(&data), cached) };
         let previous = self.data.insert(query.clone(), result);
+        self.service_sizes.entry(query.clone()).or_default().record(data.instances(), now);
         self.waits.record_result(query, previous.as_ref().map(|it| &*it.data), &data, now);
         previous.map_or(Update::First, Update::Changed)
     }
@@ -115,6 +121,14 @@ impl Sources {
         };
         self.with_kept.insert(task.clone(), kept?.iter().map(merge).collect_map());
         previous
+    }
+
+    pub(super) fn set_confirming(&mut self, query: &Query, is_confirming: bool) {
+        if is_confirming {
+            self.confirming.insert(query.clone());
+        } else {
+            self.confirming.remove(query);
+        }
     }
 
     /// Counts what the next responses to these queries lack as removed on purpose.
@@ -182,6 +196,8 @@ impl Sources {
         self.response_infos.retain(|query, _| queries.contains(query));
         self.accepted_hidden.retain(|query| queries.contains(query));
         self.ended_waits.retain(|query| queries.contains(query));
+        self.confirming.retain(|query| queries.contains(query));
+        self.service_sizes.retain(|query, _| queries.contains(query));
         self.waits.retain(queries);
     }
 
@@ -193,6 +209,7 @@ impl Sources {
         self.with_kept.clear();
         self.accepted_hidden.clear();
         self.ended_waits.clear();
+        self.service_sizes.clear();
         self.faults.clear();
         self.waits = Waits::default();
     }
@@ -202,6 +219,11 @@ impl Sources {
     /// Whether the response to this query is withheld because its source may be filtering results.
     pub(super) fn is_result_withheld(&self, query: &Query) -> bool {
         self.faults.get(query).is_some_and(|fault| fault.may_be_filtered)
+    }
+
+    /// Whether a query's latest response may be one step of a larger loss, which a guard should see as a whole.
+    pub(super) fn may_be_collapsing(&self, query: &Query, now: Duration) -> bool {
+        self.confirming.contains(query) || self.service_sizes.get(query).is_some_and(|sizes| sizes.has_halved(now))
     }
 
     /// Returns the query result used by runs, guards and the sync check.

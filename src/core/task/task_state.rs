@@ -6,6 +6,7 @@
 
 pub(super) mod behind;
 mod drift_timer;
+pub(super) mod early;
 mod queue;
 mod report;
 mod requests;
@@ -21,6 +22,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quorate_proto::{Epoch, MemberId};
 
+use self::early::EarlyTrigger;
 use self::requests::Requests;
 pub(super) use self::run::{ApprovalUse, CurrentAttempt, ReplacedByReload, Run, RunPhase, RunTickets};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
@@ -29,6 +31,7 @@ use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::conflicts::Conflicts;
 use super::default_guard::InputView;
+use super::device::DeviceSigns;
 use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
 use super::keep::{Keeping, KeptInputs};
@@ -80,6 +83,10 @@ pub(super) struct PendingTrigger {
     pub(super) change: ChangeKind,
     /// A change that altered no input, and gets its run after this drift check.
     pub(super) deferred_noise: Option<Trigger>,
+    /// Set while an instance change may run early.
+    pub(super) early: Option<EarlyTrigger>,
+    /// Whether the only trigger is the turn for an [extra attempt](super::extra_attempts).
+    pub(super) is_extra: bool,
 }
 
 /// How a change affects a buffer period.
@@ -97,8 +104,15 @@ pub(super) enum ChangeKind {
 impl PendingTrigger {
     /// Creates a trigger that has been due since this time.
     pub(super) fn due(trigger: Trigger, since: Duration) -> Self {
-        let buffer_state = BufferState::Due(since);
-        Self { trigger, buffer_state, first_fired_at: since, change: ChangeKind::Inputs, deferred_noise: None }
+        Self {
+            trigger,
+            buffer_state: BufferState::Due(since),
+            first_fired_at: since,
+            change: ChangeKind::Inputs,
+            deferred_noise: None,
+            early: None,
+            is_extra: false,
+        }
     }
 
     fn is_buffering_release(&self) -> bool {
@@ -106,15 +120,11 @@ impl PendingTrigger {
     }
 
     pub(super) fn times(&self) -> TriggerTimes {
-        let expires_at = match self.buffer_state {
-            BufferState::Buffering { expires_at, .. } => expires_at.mono,
-            BufferState::Due(since) => since,
-        };
-        TriggerTimes { first_fired_at: self.first_fired_at, buffer_expired_at: expires_at }
+        TriggerTimes { first_fired_at: self.first_fired_at, buffer_expired_at: self.buffer_state.expires_at() }
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BufferState {
     /// The buffer period is running. Contains when it expires, and how far it can be extended.
     Buffering { expires_at: Moment, max_expires_at: Moment },
@@ -126,6 +136,19 @@ impl BufferState {
     fn start(buffer: Buffer, at: Moment) -> Self {
         let max_expires_at = at.plus(buffer.max);
         Self::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
+    }
+
+    /// Restarts a running buffer period for another trigger, up to its maximum.
+    fn extend(self, buffer: Buffer, at: Moment) -> Self {
+        let Self::Buffering { max_expires_at, .. } = self else { return self };
+        Self::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
+    }
+
+    fn expires_at(self) -> Duration {
+        match self {
+            Self::Buffering { expires_at, .. } => expires_at.mono,
+            Self::Due(since) => since,
+        }
     }
 }
 
@@ -221,6 +244,7 @@ pub(super) struct TaskDefinition {
     pub(super) queries: Vec<Query>,
     /// Those of `queries` whose results a run receives, in sorted order. The others only trigger it.
     pub(super) input_queries: Vec<Query>,
+    pub(super) device: DeviceSigns,
     pub(super) enabled: bool,
     pub(super) stage: TaskLifecycle,
     /// The revision that the task should apply, or `None` if it is not stored yet.
@@ -284,6 +308,8 @@ impl TaskDefinition {
 /// Details of a task's latest run that affect the next one.
 #[derive(Debug, Default)]
 pub(super) struct LastRun {
+    /// When the latest apply started that was not skipped.
+    pub(super) started_at: Option<Moment>,
     /// The current or last executor, if delegation is enabled.
     pub(super) executor: Option<MemberId>,
     /// The input hash of a run inherited from the previous leader, until this leader has compared it with its own
@@ -318,6 +344,7 @@ impl TaskState {
                 has_module_edit: false,
                 queries: spec.queries(),
                 input_queries: spec.input_queries(),
+                device: DeviceSigns::of(&spec),
                 spec: Arc::new(spec),
             },
             requests: Requests::default(),
@@ -361,6 +388,7 @@ impl TaskState {
             let old_inputs = std::mem::replace(&mut self.definition.input_queries, spec.input_queries());
             self.input_view.record_edit(&old_inputs, &self.definition.input_queries);
             self.definition.queries = spec.queries();
+            self.definition.device = DeviceSigns::of(&spec);
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
             // Other members may match now.
@@ -471,9 +499,14 @@ impl TaskState {
 
     /// Records a trigger. With `buffer`, this starts or extends a buffer period. Otherwise the task is due immediately.
     pub(super) fn add_trigger(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
+        let early = self.pending.as_mut().and_then(|pending| pending.take_early(at.mono));
         self.merge_trigger(trigger, buffer, at);
         if let Some(pending) = &mut self.pending {
             pending.change = pending.change.max(ChangeKind::Inputs);
+            pending.is_extra = false;
+            if trigger == Trigger::Services && buffer == Some(Buffer::DEFAULT) && pending.change == ChangeKind::Inputs {
+                pending.buffer_early(early, at);
+            }
         }
     }
 
@@ -488,9 +521,7 @@ impl TaskState {
             (Some(BufferState::Due(_)), _) => return,
             (_, None) => BufferState::Due(at.mono),
             (None, Some(buffer)) => BufferState::start(buffer, at),
-            (Some(BufferState::Buffering { max_expires_at, .. }), Some(buffer)) => {
-                BufferState::Buffering { expires_at: at.plus(buffer.min).earlier(max_expires_at), max_expires_at }
-            }
+            (Some(buffering), Some(buffer)) => buffering.extend(buffer, at),
         };
         match &mut self.pending {
             // The buffer period keeps its first trigger. A trigger without a buffer period replaces it.
@@ -533,6 +564,7 @@ impl TaskState {
     /// does not restart it, or a flapping check could delay all changes forever.
     pub(super) fn record_guard_release(&mut self, at: Moment) {
         if let Some((pending, buffer)) = self.pending.as_mut().zip(self.definition.spec.buffer) {
+            pending.early = None;
             if !pending.is_buffering_release() {
                 pending.buffer_state = BufferState::start(buffer, at);
             }

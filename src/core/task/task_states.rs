@@ -40,6 +40,8 @@ pub(super) struct ReadyQueueKey {
     is_uninterrupted: bool,
     queued_at: Duration,
     pub(super) id: TaskStateId,
+    /// The [digest](super::device::DeviceSigns::digest) of the task's device.
+    pub(super) device: u64,
 }
 
 /// When a timer expires, and why.
@@ -309,19 +311,23 @@ impl TaskStates {
         self.indexes.hidden_tasks.iter().map(|id| &self[*id])
     }
 
-    /// The number of processes that count against `max_parallel`.
+    /// The number of processes that use a [slot](super::slots).
     pub(super) fn process_count(&self) -> usize {
         self.indexes.processes.len()
     }
 
-    /// Returns the tasks whose process counts against `max_parallel`.
+    /// Returns the tasks whose process uses a slot.
     pub(super) fn processes(&self) -> impl Iterator<Item = &TaskState> {
         self.indexes.processes.iter().map(|id| &self[*id])
     }
 
     /// Returns the ready tasks in the order in which they start.
     pub(super) fn ready_ids(&self) -> impl Iterator<Item = TaskStateId> {
-        self.indexes.ready_queue.iter().map(|key| key.id)
+        self.ready_keys().map(|key| key.id)
+    }
+
+    pub(super) fn ready_keys(&self) -> impl Iterator<Item = &ReadyQueueKey> {
+        self.indexes.ready_queue.iter()
     }
 
     pub(super) fn next_timer(&self) -> Option<Timer> {
@@ -512,6 +518,7 @@ impl IndexKeys {
                 is_uninterrupted,
                 queued_at: task_state.queued_at(since),
                 id,
+                device: task_state.definition.device.digest(),
             }),
             waits_for_capacity: task_state.one_off.is_none()
                 && matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),

@@ -45,6 +45,7 @@ use self::scheduling_pass::SchedulingPass;
 use self::view::TasksView;
 use self::wait::WaitHandler;
 use super::comparison::SyncCheck;
+use super::extra_attempts::UnreachableTasks;
 use super::gate::Gate;
 use super::holds::{AffectedTasks, Holds};
 use super::manual::ManualRun;
@@ -281,7 +282,7 @@ impl Tasks {
     /// Drops the triggers, timers and not-yet-created placeholder tasks of the last lease.
     fn clear_lease_state(&mut self) {
         self.scheduler.lease = None;
-        self.scheduler.slots.reset();
+        self.scheduler.unreachable = UnreachableTasks::default();
         self.holds.end_transfer();
         self.task_states.iter_mut().for_each(TaskState::end_lease);
         self.definitions().remove_provisional();
@@ -453,6 +454,11 @@ impl Tasks {
     /// The next task in a chain whose progress must be stored, or deleted if it is `None`.
     pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&DependencyProgress>)> {
         self.sources.order.poll_unsaved()
+    }
+
+    /// Records that the progress from [`Self::poll_unsaved_progress`] was not stored.
+    pub(crate) fn record_progress_dropped(&mut self, task: &str) {
+        self.sources.order.forget_saved(task);
     }
 
     /// Returns the reports for all tasks, in configuration order. Removed tasks are listed last until their process

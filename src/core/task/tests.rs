@@ -95,6 +95,8 @@ struct World {
     changes: usize,
     /// The reasons of the warnings, and `in-sync`.
     notifications: Vec<&'static str>,
+    /// The progress records as JSON, as of the last failover.
+    stored_progress: BTreeMap<TaskName, String>,
 }
 
 impl World {
@@ -117,6 +119,7 @@ impl World {
             served: Vec::new(),
             changes: 0,
             notifications: Vec::new(),
+            stored_progress: BTreeMap::new(),
         };
         world.drain();
         world

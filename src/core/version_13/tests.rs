@@ -53,7 +53,9 @@ fn version_13_gets_the_variant_numbers_of_release_0_9_0() {
     let bytes = |call: &Call| codec::encode(&*write_call(call, &version(13))).unwrap();
     let preempted = bytes(&cancel(CancelReason::Preempted));
     assert_eq!(preempted, [&[8][..], &RUN.into_bytes(), &[18], b"another run is due", &[1, 3, 0]].concat());
-    for outcome in [WireOutcome::Failure("e".to_owned()), WireOutcome::InitFailure("e".to_owned())] {
+    for outcome in
+        [WireOutcome::Failure, WireOutcome::InitFailure, WireOutcome::ConnectFailure].map(|kind| kind("e".to_owned()))
+    {
         assert!(bytes(&ended(outcome)).ends_with(&[4, 1, b'e', 0, 0, 0, 0]));
     }
     let request = write_state_call(hold_call(unsaved_state()), &version(13)).request;

@@ -205,7 +205,7 @@ impl DelegatedLeases {
 
     /// Reports that an unsuccessful attempt began no change, unless the leader may be too old to understand that.
     pub(crate) async fn report_nothing_changed(&self, run: RunId, attempt: u32) {
-        if !self.contains(run) || self.transport.allows(Feature::TypedCauses) {
+        if !self.contains(run) || self.transport.allows(Feature::NothingChanged) {
             self.report_once(run, Call::NothingChanged { from: self.executor_process(), run, attempt }).await;
         }
     }

@@ -56,6 +56,7 @@ impl<'a> Attempt<'a> {
             exit_code,
             failed_services,
             has_init_failed,
+            has_failed_to_connect,
         } = self.attempt().await;
         if let (RunKind::Inspect, Some(OneOffResult::Plan(plan))) = (start.kind, &mut client_result) {
             plan.append(&Box::pin(hidden_inputs::warnings(runner, start)).await);
@@ -71,6 +72,8 @@ impl<'a> Attempt<'a> {
             end.outcome = WireOutcome::FailedServices(failed);
         } else if has_init_failed && let WireOutcome::Failure(error) = end.outcome {
             end.outcome = WireOutcome::InitFailure(error);
+        } else if has_failed_to_connect && let WireOutcome::Failure(error) = end.outcome {
+            end.outcome = WireOutcome::ConnectFailure(error);
         }
         RunOutcome { end: (!is_guardian_lost).then_some(end), result: client_result }
     }
@@ -136,6 +139,7 @@ impl<'a> Attempt<'a> {
             exit_code: Mutex::default(),
             failed_services: OnceLock::new(),
             has_init_failed: false.into(),
+            has_failed_to_connect: false.into(),
             was_killed: false.into(),
             may_have_changed: start.spec.module().is_none().into(),
             may_have_lost_changes: false.into(),
@@ -168,6 +172,8 @@ impl<'a> Attempt<'a> {
             exit_code,
             failed_services: run.failed_services.into_inner(),
             has_init_failed: run.has_init_failed.into_inner(),
+            // Each extra attempt would create credentials.
+            has_failed_to_connect: run.has_failed_to_connect.into_inner() && !run.secrets.is_dynamic(),
             ..result
         }
     }
@@ -369,6 +375,7 @@ struct AttemptResult {
     exit_code: Option<i32>,
     failed_services: Option<FailedServices>,
     has_init_failed: bool,
+    has_failed_to_connect: bool,
 }
 
 impl From<Outcome> for AttemptResult {
@@ -382,6 +389,7 @@ impl From<Outcome> for AttemptResult {
             exit_code: None,
             failed_services: None,
             has_init_failed: false,
+            has_failed_to_connect: false,
         }
     }
 }

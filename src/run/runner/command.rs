@@ -1,7 +1,9 @@
 //! Runs a command, with its input on standard input and in a file.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
+use quorate_core::attempt::is_connect_error;
 use quorate_core::definition::FailedServices;
 use quorate_core::rules::Rules;
 use quorate_core::task::StartAttempt;
@@ -72,6 +74,9 @@ impl CommandRun<'_> {
                 Ok(())
             }
             (ExitCause::Natural, exit) => {
+                let stderr = String::from_utf8_lossy(&result.stderr);
+                let has_failed_to_connect = stderr.trim_end().lines().next_back().is_some_and(is_connect_error);
+                self.run.has_failed_to_connect.store(has_failed_to_connect, Ordering::Relaxed);
                 Err(AttemptError::Failed(result.with_tail(&format!("{program}{FAILED_WITH}{exit}"))))
             }
             (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => Ok(()),

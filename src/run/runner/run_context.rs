@@ -49,6 +49,8 @@ pub(super) struct RunContext<'a> {
     pub(super) failed_services: OnceLock<FailedServices>,
     /// Whether the attempt fails because `init` did.
     pub(super) has_init_failed: AtomicBool,
+    /// Whether the attempt fails because its command or Terraform could not connect.
+    pub(super) has_failed_to_connect: AtomicBool,
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
     /// Whether the attempt may have begun a change. Only Terraform's output can rule that out.

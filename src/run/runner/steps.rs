@@ -146,6 +146,7 @@ impl Steps<'_> {
                 Action::Done(Ok(())) => return Ok(pending_approval),
                 Action::Done(Err(error)) => {
                     run.has_init_failed.store(steps.has_init_failed(), Ordering::Relaxed);
+                    run.has_failed_to_connect.store(steps.has_failed_to_connect(), Ordering::Relaxed);
                     return Err(AttemptError::failed(error));
                 }
                 Action::MarkInitialized => {

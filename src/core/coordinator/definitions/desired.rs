@@ -13,6 +13,12 @@ use crate::task::{RevisionKey, TaskName};
 pub(super) fn update(task: &TaskName, state: &mut State) {
     if let Some(key) = revision_key(task, state) {
         state.tasks.definitions().set_revision(task, key);
+        if let [.., before, latest] = state.registry.entry(task).revisions.as_slice()
+            && latest.number == key.number
+            && latest.differs_only_in_written_buffer(before)
+        {
+            state.tasks.definitions().renumber_applied_revision(task, before.number, latest.number);
+        }
     }
     // Only a guard that keeps instances compares revisions by their content.
     let keeps_instances = state.registry.revision(task).is_some_and(|revision| revision.spec.run.keeps_instances);

@@ -48,7 +48,16 @@ pub(crate) fn recover(
 /// Stores the service, node and key names in a starting attempt's inputs, if the attempt is an apply.
 pub(crate) fn record_start(start: &StartAttempt, state: &mut State) {
     if start.kind.applies() {
-        let names = seen_names::names_in_inputs(&start.inputs, |query| state.tasks.view().response_index(query));
+        let tasks = state.tasks.view();
+        let is_in_sync = tasks.history(&start.task).is_some_and(|history| history.sync.difference.is_none());
+        let is_unchanged = is_in_sync && start.trigger.is_condition_change();
+        // The output of a check raises the index, and Consul loses no input by going back to before that.
+        let index_of = |query: &Query| {
+            let index = tasks.response_index(query);
+            let seen = seen_input_names(&start.task, state).iter().find(|(other, _)| other == query);
+            seen.filter(|(_, seen)| is_unchanged && seen.index > 0).map_or(index, |(_, seen)| seen.index.min(index))
+        };
+        let names = seen_names::names_in_inputs(&start.inputs, index_of);
         set_seen_input_names(&start.task, names, state);
     }
 }
@@ -90,6 +99,8 @@ pub(crate) fn record_progress(state: &mut State) {
         let entry = records::applied::progress(&task, progress);
         if may_write(&task, state) {
             state.recorder.write([entry]);
+        } else {
+            state.tasks.record_progress_dropped(&task);
         }
     }
 }

@@ -205,9 +205,9 @@ impl Events {
     }
 
     /// Queues the start event of a run that is journaled, or that finishes without being journaled. Later calls for the
-    /// same run are ignored.
+    /// same run are ignored. An extra attempt gets its start event only once it has a result to report.
     pub(crate) fn record_start(&mut self, task: &TaskName, id: RunId, tasks: &Tasks) {
-        if self.epoch.is_none() || self.open_runs.contains_key(&id) {
+        if self.epoch.is_none() || self.open_runs.contains_key(&id) || tasks.view().is_uneventful_extra(id) {
             return;
         }
         // Manual Terraform commands do not produce task end events.

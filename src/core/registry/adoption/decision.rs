@@ -187,6 +187,6 @@ impl TaskRegistry {
             .providers
             .blocks
             .retain(|id| desired.providers.blocks.contains(id) || task.operator_revision().is_none());
-        has_module && revision.digest() == desired.digest()
+        has_module && revision.digest() == desired.digest() && !task.has_other_written_buffer(spec)
     }
 }

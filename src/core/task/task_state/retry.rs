@@ -38,6 +38,11 @@ impl TaskState {
         self.is_idle_apart_from_noise() && self.retry_blocker().is_none()
     }
 
+    /// Whether nothing but its backoff keeps a failed task from running.
+    pub(in crate::task) fn waits_for_retry(&self) -> bool {
+        self.schedule.next_retry.is_some() && self.may_retry()
+    }
+
     /// Returns the long-lived obstacle that keeps a failed task from being retried.
     pub(super) fn retry_blocker(&self) -> Option<&Obstacle> {
         self.blocking_obstacles(RunKind::Apply).find(|obstacle| obstacle.is_long_lived())

@@ -42,6 +42,8 @@ pub(in crate::task) struct Run {
     pub(in crate::task) is_preempted: bool,
     /// Whether the run takes the place of an overdue drift check or repeat.
     pub(in crate::task) corrects_drift: bool,
+    /// Whether the run is an [extra attempt](crate::task::extra_attempts) that has had nothing to report so far.
+    pub(in crate::task) is_extra: bool,
     pub(in crate::task) approval: ApprovalUse,
     /// Set if a reload made the run obsolete, so that the current attempt is not retried.
     pub(in crate::task) replaced: Option<ReplacedByReload>,
@@ -83,8 +85,8 @@ pub(in crate::task) struct CurrentAttempt {
     /// When the attempt [stalls](super::stall). Once it has, when it may be interrupted.
     pub(in crate::task) stall_check_at: Option<Duration>,
     pub(in crate::task) is_stalled: bool,
-    /// Whether the attempt started while all regular [slots](crate::task::slots) were in use.
-    pub(in crate::task) has_spare_slot: bool,
+    /// Whether the attempt [failed to connect](crate::attempt::is_connect_error) to its device.
+    pub(in crate::task) has_failed_to_connect: bool,
     /// When the process exited. Set while the result is being replicated to a majority.
     pub(in crate::task) exited_at: Option<Timestamp>,
     pub(in crate::task) executor: Option<MemberId>,
@@ -128,6 +130,7 @@ impl Run {
             cancelled_by: None,
             is_preempted: false,
             corrects_drift: false,
+            is_extra: false,
             replaced: None,
             warning: None,
             phase: RunPhase::Started,
@@ -138,6 +141,15 @@ impl Run {
     /// only a provider failed, Terraform has exited normally and saved all other resources.
     pub(in crate::task) fn is_stopped_by_warning(&self) -> bool {
         self.warning.is_some_and(|reason| reason != Reason::LostApply || self.attempt.exit_code != Some(1))
+    }
+
+    /// Whether the run is an extra attempt that leaves no event if it fails to connect.
+    pub(in crate::task) fn is_uneventful_extra(&self) -> bool {
+        self.is_extra
+            && self.cancelled_by.is_none()
+            && self.warning.is_none()
+            && self.killed_listeners.is_empty()
+            && self.resources.as_ref().is_none_or(|resources| resources.changes.is_empty())
     }
 
     /// Builds the event that records the run's result.

@@ -38,13 +38,15 @@ pub(super) struct AttemptCompletion<'a> {
 }
 
 impl AttemptCompletion<'_> {
-    /// Releases the attempt's slot and targets, and records its effect in the task's chain.
+    /// Releases the attempt's targets, and records its effect on the task's chain and device.
     pub(super) fn end_rollout(&mut self, outcome: &Outcome, order: &mut RolloutOrder) {
         self.scheduler.targets.release(self.run);
         let Some(run) = &self.task_state.run else { return };
-        self.scheduler.slots.record_end(&run.attempt, outcome);
         if self.scheduler.lease != Some(run.epoch) {
             return;
+        }
+        if run.kind == RunKind::Apply && self.task_state.definition.exists() {
+            self.scheduler.unreachable.record_attempt(self.task_state, outcome, self.at.mono);
         }
         let task = self.task_state.name().clone();
         let has_skipped_failures = *outcome == Outcome::Unchanged && order.service_failures(&task).is_some();
@@ -84,6 +86,10 @@ impl AttemptCompletion<'_> {
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_drift_check = self.task_state.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
         let replaced = self.task_state.run.as_ref().and_then(|run| run.replaced);
+        let is_uneventful_extra = self
+            .task_state
+            .regular_run()
+            .is_some_and(|run| run.is_uneventful_extra() && run.attempt.has_failed_to_connect);
         let skips_ticks = !is_drift_check && !matches!(outcome, Outcome::Interrupted(_));
         let skipped_tick = self
             .task_state
@@ -115,6 +121,7 @@ impl AttemptCompletion<'_> {
                 self.finish_stalled_repeat();
             }
             Outcome::Interrupted(reason) => self.finish_interrupted(&reason),
+            Outcome::Failure(_) if is_uneventful_extra => self.finish_extra_attempt(),
             Outcome::Failure(cause) => self.retry_or_fail(&cause),
             Outcome::TimedOut(text) => abort_run(self.task_state, RunResult::TimedOut, &text, self.outbox, self.at),
         }
@@ -172,6 +179,15 @@ impl AttemptCompletion<'_> {
         let Some(run) = self.task_state.run.take() else { return };
         self.task_state.history.record_repeat(run.id, run.attempt.basis, self.at.wall);
         self.log(Level::Info, "run succeeded".to_owned());
+    }
+
+    /// Finishes an extra attempt that failed to connect. It has no event, so the backoff continues.
+    fn finish_extra_attempt(&mut self) {
+        let Some(run) = self.task_state.run.take() else { return };
+        let attempts = self.task_state.history.attempts_mut();
+        attempts.add_partial(run.started_at, run.attempt.basis.results);
+        attempts.latest.end_run();
+        self.log(Level::Info, "the device is still unreachable".to_owned());
     }
 
     /// Finishes a run whose plan awaits approval. The run still fails if an earlier attempt failed to apply the

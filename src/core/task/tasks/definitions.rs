@@ -110,6 +110,15 @@ impl DefinitionHandler<'_> {
         }
     }
 
+    /// Records that a task that has applied the revision `from` has also applied `to`.
+    pub(crate) fn renumber_applied_revision(&mut self, task: &str, from: u64, to: u64) {
+        let applied =
+            self.task_states.history_mut(task).and_then(|history| history.last_success_mut().desired.as_mut());
+        if let Some(key) = applied.and_then(|applied| applied.revision.as_mut()).filter(|key| key.number == from) {
+            key.number = to;
+        }
+    }
+
     /// Sets the number and time of a task's revision, if there is an earlier one to roll back to.
     pub(crate) fn set_revertible_revision(&mut self, task: &str, revision: Option<(u64, i64)>) {
         if let Some(id) =
@@ -260,6 +269,7 @@ impl DefinitionHandler<'_> {
         self.holds.clear_task_obstacles(task_state.name());
         self.sources.remove_task(&task_state.definition.spec);
         self.scheduler.targets.leave_queue(task_state.name());
+        self.scheduler.unreachable.remove(task_state.name());
         if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.remove_task(task_state.name());
         }

@@ -280,6 +280,7 @@ impl FailoverHandler<'_> {
 /// Triggers a task's first run under this leader: for a missed scheduled time, or else for the failover.
 fn trigger_first_run(task_state: &mut TaskState, outbox: &mut Outbox, at: Moment) {
     let inherited_request = task_state.requests.inherited_request.take();
+    task_state.restore_last_start(at);
     if !task_state.definition.may_run() {
         return task_state.requests.complete(inherited_request.map(|(ticket, _)| ticket), Some("the task is disabled"));
     }

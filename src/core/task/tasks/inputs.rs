@@ -191,6 +191,17 @@ impl InputHandler<'_> {
         self.task_states.request_scheduling();
     }
 
+    /// Sets whether the source of a query is withholding a loss until it has confirmed it.
+    pub(crate) fn handle_confirming(&mut self, query: &Query, is_confirming: bool) {
+        self.sources.set_confirming(query, is_confirming);
+        for id in self.task_states.ids_using(query) {
+            if self.task_states[id].has_early_trigger() {
+                self.task_states.mark_dirty(id);
+                self.task_states.request_scheduling();
+            }
+        }
+    }
+
     /// Drops all responses. Their watches stopped, so the responses would silently become stale.
     pub(crate) fn clear_results(&mut self) {
         self.sources.clear_results();

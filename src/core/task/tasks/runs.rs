@@ -20,10 +20,30 @@ pub(crate) struct RunHandler<'a> {
 }
 
 impl RunHandler<'_> {
-    /// Records that the attempt entered the journal, which starts the `min_interval` of its targets.
+    /// Records that the attempt entered the journal, so it is not skipped. The `min_interval` of its targets starts now.
     pub(crate) fn record_started(&mut self, at: Moment) {
         if self.targets.record_started(self.id, at.mono) {
             self.task_states.request_scheduling();
+        }
+        let Some(id) = self.task_states.id_by_run(self.id) else { return };
+        self.task_states.update(id, |task_state| {
+            if task_state.run.as_ref().is_some_and(|run| run.kind.applies()) {
+                task_state.last_run.started_at = Some(at);
+            }
+        });
+    }
+
+    /// Has the attempt stored in its task's progress, even with the same instances, because the next leader may get its
+    /// result.
+    pub(crate) fn record_may_outlive_leader(&mut self, task: &TaskName) {
+        self.order.require_save(task);
+    }
+
+    /// Records whether the attempt failed to connect, just before it finishes.
+    pub(crate) fn record_connect_failure(&mut self, has_failed: bool) {
+        if let Some(run) = self.task_states.run_mut(self.id) {
+            run.attempt.has_failed_to_connect = has_failed;
+            run.is_extra &= has_failed;
         }
     }
 

@@ -9,6 +9,7 @@ use super::completion;
 use super::inputs::{ChangeOrigin, InputHandler};
 use crate::rules::Rules;
 use crate::task::comparison::SyncCheck;
+use crate::task::early_runs::EarlyRunCheck;
 use crate::task::gate::{self, Gate};
 use crate::task::holds::Holds;
 use crate::task::outages::{Outage, OutageTracker};
@@ -44,8 +45,12 @@ impl SchedulingPass<'_> {
         changed |= self.resume_after_outages(at);
         let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
         changed |= self.timers.advance(self.task_states, sync_check, self.scheduler, self.outbox, at);
+        changed |=
+            self.scheduler.unreachable.trigger_due(self.task_states, self.holds, &self.scheduler.blocks, at.mono);
         let mut affected = self.task_states.take_dirty();
+        let mut early_runs = EarlyRunCheck::default();
         for &id in &affected {
+            changed |= self.update_early_trigger(id, &mut early_runs, at);
             changed |= self.update_obstacles(id, at);
             changed |= self.fail_run_blocked_by_guard(id, at);
             self.update_sync_status(id, at);
@@ -71,6 +76,15 @@ impl SchedulingPass<'_> {
         if changed {
             self.outbox.signal_changed();
         }
+    }
+
+    /// Decides again whether a task's instance change runs early. Returns whether its buffer period changed.
+    fn update_early_trigger(&mut self, id: TaskStateId, check: &mut EarlyRunCheck, at: Moment) -> bool {
+        if !self.task_states[id].has_early_trigger() {
+            return false;
+        }
+        let runs_early = check.allows(id, self.task_states, self.sources, self.scheduler, at.mono);
+        self.task_states.update(id, |task_state| task_state.set_runs_early(runs_early, at.mono))
     }
 
     /// Makes the retries, drift checks and repeats due that an ended outage affects. Returns whether one has ended.
@@ -154,7 +168,6 @@ impl SchedulingPass<'_> {
 
     /// Starts a ready task. If that would only repeat a canceled run, drops the trigger instead.
     fn start(&mut self, id: TaskStateId, executor: Option<MemberId>, at: Moment) {
-        let has_spare_slot = self.scheduler.slots.are_full(self.task_states);
         let inputs = self.next_inputs(id, at);
         let task_state = &mut self.task_states[id];
         let basis = SyncCheck { sources: self.sources, rules: self.rules }.attempt_basis(
@@ -173,7 +186,6 @@ impl SchedulingPass<'_> {
             );
             task_state.pending = None;
         } else if let Some(start) = self.scheduler.start(task_state, basis, inputs, executor, self.sources, at) {
-            task_state.run.iter_mut().for_each(|run| run.attempt.has_spare_slot = has_spare_slot);
             let is_destroy = start.kind == RunKind::Destroy;
             if start.instance_changes.is_some() && incremental::adds_all(task_state) {
                 self.sources.order.clear_certain(&start.task);

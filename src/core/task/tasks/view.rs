@@ -163,6 +163,12 @@ impl<'a> TasksView<'a> {
 
     // Runs by ID.
 
+    /// Whether this run is an extra attempt that has nothing to report so far.
+    pub(crate) fn is_uneventful_extra(self, run: RunId) -> bool {
+        let run = self.task_states.get_by_run(run).and_then(|task_state| task_state.regular_run());
+        run.is_some_and(Run::is_uneventful_extra)
+    }
+
     /// Whether this run is in progress: it is executing, or waiting to retry.
     pub(crate) fn is_in_progress(self, run: RunId) -> bool {
         self.task_states.id_by_run(run).is_some()

@@ -75,7 +75,7 @@ fn a_trigger_replaces_a_waiting_drift_check_and_follows_a_running_one() {
     assert_eq!(world.started().trigger, Trigger::Request);
 
     // At capacity, the drift check is still queued when a trigger fires.
-    let settings = SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() };
+    let settings = SchedulerSettings { max_parallel: Some(1), ..SchedulerSettings::default() };
     let mut world = World::with(vec![looking(false), command("other")], settings);
     world.lead(1);
     for _ in 0..2 {
@@ -167,7 +167,7 @@ fn a_change_interrupts_a_check_only_when_its_run_can_start() {
 #[test]
 fn a_run_takes_the_capacity_of_one_check_and_overtakes_queued_checks() {
     let checked = |name: &str| TaskSpec { run: looking(false).run, ..command(name) };
-    let settings = SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() };
+    let settings = SchedulerSettings { max_parallel: Some(2), ..SchedulerSettings::default() };
     let mut world = World::with(vec![checked("a"), checked("b"), checked("c"), command("other")], settings);
     world.lead(1);
     while let Some(start) = world.starts.pop() {

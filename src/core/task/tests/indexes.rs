@@ -110,7 +110,7 @@ proptest! {
         inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
     ) {
-        let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
+        let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: Some(2), ..SchedulerSettings::default() }));
         if delegates {
             for world in [&mut few, &mut all] {
                 world.tasks.enable_delegation(Assigner::new(MemberId::new("a1").unwrap(), executor()));

@@ -30,7 +30,7 @@ fn failover_immediately_runs_every_enabled_task_once_in_order() {
 #[test]
 fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
     let specs = ["a", "b", "c", "d"].map(command).to_vec();
-    let mut world = World::with(specs, SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: Some(2), ..SchedulerSettings::default() });
     world.lead(1);
     let first = world.starts[0].clone();
     assert_eq!(world.take_starts(), ["a take-over 0", "b take-over 0"]);
@@ -329,7 +329,7 @@ fn a_returning_leader_respects_flags_set_by_another_leader() {
 #[test]
 fn an_interrupted_run_skips_the_queue_and_a_failed_one_does_not() {
     let specs = ["a", "b", "c"].map(|name| without_retry(command(name))).to_vec();
-    let mut world = World::with(specs, SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: Some(1), ..SchedulerSettings::default() });
     world.lead(1);
     let first = world.started();
     let cut_off = Outcome::Interrupted("its machine is gone".to_owned());

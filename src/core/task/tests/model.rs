@@ -60,7 +60,10 @@ struct Model {
 
 impl Model {
     fn new(max_parallel: usize) -> Self {
-        let mut world = World::with(specs(), SchedulerSettings { max_parallel, ..SchedulerSettings::default() });
+        let mut world = World::with(
+            specs(),
+            SchedulerSettings { max_parallel: Some(max_parallel), ..SchedulerSettings::default() },
+        );
         world.members(&["0"]);
         Self {
             world,

@@ -127,7 +127,7 @@ fn retry_backoff_is_capped() {
 #[test]
 fn a_run_in_backoff_frees_its_slot_and_is_requeued() {
     let specs = vec![command("a"), command("b")];
-    let mut world = World::with(specs, SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: Some(1), ..SchedulerSettings::default() });
     world.lead(1);
     let a = world.started();
     world.fail(&a, "no");

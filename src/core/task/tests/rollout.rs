@@ -3,6 +3,8 @@
 mod affected;
 mod buffers;
 mod busy;
+mod early_runs;
+mod extra_attempts;
 mod incremental;
 mod keep;
 mod next;
@@ -14,7 +16,9 @@ mod per_service;
 mod pools;
 mod queue;
 mod repeats;
+mod saved_progress;
 mod skips;
+mod slots;
 mod stalls;
 mod successors;
 mod wait;

@@ -64,7 +64,7 @@ fn check_rollback_ended(submission: &Submission, state: &State) -> Result<(), Re
 /// Returns why a batch skips this task, if it does.
 fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -> Option<DeployOutcome> {
     let latest = submission.base_revision()?;
-    if latest.digest() != submission.revision.digest() {
+    if !latest.defines_same_as(&submission.revision) {
         return is_rolled_back(&submission.revision, member, state).then_some(DeployOutcome::RolledBack);
     }
     let current_spec = state.registry.task(&submission.spec.name)?;

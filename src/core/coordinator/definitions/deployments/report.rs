@@ -62,7 +62,7 @@ pub struct Deployment {
 impl Deployment {
     /// Whether the two revisions differ.
     pub fn is_new(&self) -> bool {
-        self.old_revision.as_ref().is_none_or(|old| old.digest() != self.new_revision.digest())
+        self.old_revision.as_ref().is_none_or(|old| !old.defines_same_as(&self.new_revision))
     }
 }
 

@@ -228,7 +228,7 @@ fn a_wait_for_an_earlier_task_ends_only_if_that_task_needs_an_operator() {
 
 #[test]
 fn a_queued_retry_advises_freeing_a_slot() {
-    let settings = SchedulerSettings { max_parallel: 1, spare_slots: 0, ..SchedulerSettings::default() };
+    let settings = SchedulerSettings { max_parallel: Some(1), ..SchedulerSettings::default() };
     let mut world = World::with(vec![on_services("lb", &["web"]), command("hung")], settings);
     world.lead(1);
     world.register("a:1");

@@ -325,10 +325,11 @@ impl World {
     }
 
     pub(super) fn start_term(&mut self, epoch: u64, restore_epoch: Epoch) {
-        let mut stored = BTreeMap::new();
         while let Some((task, progress)) = self.tasks.poll_unsaved_progress() {
-            stored.insert(task, serde_json::from_str(&json!(progress).to_string()).unwrap());
+            self.stored_progress.insert(task, json!(progress).to_string());
         }
+        let records = self.stored_progress.iter();
+        let stored = records.map(|(task, json)| (task.clone(), serde_json::from_str(json).unwrap())).collect();
         self.lose();
         self.tasks.inputs().clear_results();
         let order = RolloutOrder::new(stored, Epoch(epoch), restore_epoch, Rules::default());

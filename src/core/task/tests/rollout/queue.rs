@@ -31,7 +31,8 @@ fn busy_site(limit: Limit, mut tasks: Vec<TaskSpec>) -> World {
         }
     }
     let max_parallel = if limit == Limit::Slot { 1 } else { 8 };
-    let mut world = World::with(tasks, SchedulerSettings { max_parallel, spare_slots: 0, run_all_on_failover: false });
+    let mut world =
+        World::with(tasks, SchedulerSettings { max_parallel: Some(max_parallel), run_all_on_failover: false });
     if limit == Limit::Executor {
         let executor = Executor { labels: BTreeMap::new(), capacity: 1 };
         world.tasks.enable_delegation(Assigner::new(MemberId::new("a").unwrap(), executor));
