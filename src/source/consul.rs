@@ -29,4 +29,4 @@ pub use permissions::explain_empty_result;
 pub use registration::Registrar;
 pub use settings::Settings;
 pub use source::Consul;
-pub use watcher::{Health, Update, Watcher};
+pub use watcher::{Event, Health, Update, Watcher};

@@ -223,7 +223,8 @@ impl Inventory {
                 if state.polls.is_watched() {
                     self.publish_pods(&list);
                 }
-                self.publish(state.polls.handle_success(list, started_at, self.now()));
+                let changed = state.polls.handle_success(list, started_at, self.now());
+                self.publish(changed, &mut state);
                 if state.polls.is_watched() {
                     state.watch = watch.map(|watch| self.start_watch(watch));
                 }
@@ -235,7 +236,7 @@ impl Inventory {
                     tracing::warn!(inventory = self.name, "poll failed: {failure}");
                 }
                 state.polls.handle_failure(failure, started_at, self.now());
-                self.publish(ChangedResults::new());
+                self.publish(ChangedResults::new(), &mut state);
             }
         }
     }
@@ -257,11 +258,12 @@ impl Inventory {
                     Ok(list) => {
                         state.received_at = Some(clock::wall());
                         this.publish_pods(&list);
-                        this.publish(state.polls.handle_change(list, this.now()));
+                        let changed = state.polls.handle_change(list, this.now());
+                        this.publish(changed, &mut state);
                     }
                     Err(failure) => {
                         state.polls.handle_watch_failure(failure, this.now());
-                        this.publish(ChangedResults::new());
+                        this.publish(ChangedResults::new(), &mut state);
                         return;
                     }
                 }
@@ -277,8 +279,8 @@ impl Inventory {
         }
     }
 
-    /// Sends changed results and a health update. The caller holds the state lock, which keeps them in order.
-    fn publish(&self, changed: ChangedResults) {
+    /// Sends changed results, changed confirmations and a health update. The state lock keeps them in order.
+    fn publish(&self, changed: ChangedResults, state: &mut State) {
         let received_at = Instant::now();
         let updates = changed.into_iter().map(|(query, data, info)| Update::Data {
             query: Query::Inventory(query),
@@ -286,8 +288,10 @@ impl Inventory {
             info,
             received_at,
         });
+        let confirming = state.polls.take_confirming_changes().into_iter();
+        let confirming = confirming.map(|(query, is_on)| Update::Confirming(Query::Inventory(query), is_on));
         // This fails only during agent shutdown.
-        updates.chain([Update::Health]).for_each(|update| drop(self.updates.send(update)));
+        updates.chain(confirming).chain([Update::Health]).for_each(|update| drop(self.updates.send(update)));
         self.schedule_changed.notify_one();
     }
 

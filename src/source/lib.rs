@@ -3,6 +3,7 @@
 //! A [`Source`] serves queries. [`Registry`] holds all of an agent's sources, and higher layers depend only on the
 //! trait.
 
+mod confirming;
 pub mod consul;
 pub mod filter;
 mod http;
@@ -113,6 +114,8 @@ pub enum Update {
         /// When the result arrived.
         received_at: tokio::time::Instant,
     },
+    /// Whether the source is now withholding a loss in this query's result until it has confirmed it.
+    Confirming(Query, bool),
     /// The pods behind an inventory's instances.
     Pods(SourceId, PodEndpoints),
     /// The results sent so far are no older than a call to [`Source::refresh_queries`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::definition::consul_query::ConsulQuery;
 use quorate::definition::{Data, Instance, ResponseInfo};
-use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
+use quorate::source::consul::{ConsulError, Event, Settings, Update, Watcher};
 use quorate::task::SeenNames;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -15,7 +15,7 @@ const TOLD_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct TestWatcher {
     pub(crate) inner: Watcher,
-    updates: UnboundedReceiver<Update>,
+    updates: UnboundedReceiver<Event>,
     pub(crate) last: BTreeMap<ConsulQuery, Arc<Data>>,
     /// What came with the last response to each query.
     pub(crate) infos: BTreeMap<ConsulQuery, ResponseInfo>,
@@ -44,9 +44,10 @@ impl TestWatcher {
         let end = tokio::time::Instant::now() + TOLD_MAX;
         while !condition(self) {
             let update = tokio::time::timeout_at(end, self.updates.recv()).await;
-            let Ok(Some(Update { query, data, info, .. })) = update else {
+            let Ok(Some(event)) = update else {
                 panic!("not told in time: {what}; last: {:?}; failures: {:?}", self.last, self.failures)
             };
+            let Event::Update(Update { query, data, info, .. }) = event else { continue };
             match data {
                 Ok(data) => {
                     self.told.push((query.clone(), Arc::clone(&data)));

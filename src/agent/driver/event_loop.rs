@@ -269,7 +269,7 @@ impl EventLoop {
                 () = tokio::time::sleep(timeout.min(MAX_SLEEP)) => self.coordinator.handle_timeout(time()),
             }
         };
-        self.end(exit_reason).await
+        Box::pin(self.end(exit_reason)).await
     }
 
     // Inputs.
@@ -457,7 +457,7 @@ impl EventLoop {
         let mut responses = Vec::new();
         for update in updates {
             // The other updates describe the responses that precede them.
-            if !matches!(update, Update::Data { .. }) {
+            if !matches!(update, Update::Data { .. } | Update::Confirming(..)) {
                 self.coordinator.handle_data(std::mem::take(&mut responses), time());
             }
             match update {
@@ -467,6 +467,7 @@ impl EventLoop {
                     tracing::debug!(%query, took = ?received_at.elapsed(), "the tasks have new data from {}", query.source());
                     responses.push((query, data, info));
                 }
+                Update::Confirming(query, is_confirming) => self.coordinator.handle_confirming(&query, is_confirming),
                 Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
                 Update::Refreshed { query, requested_at } => self.coordinator.handle_refreshed(&query, requested_at),
                 Update::Health => self.update_faults(),

@@ -11,7 +11,7 @@
 //! permissions remain unknown, a partial loss is accepted and a total loss is not, because a revoked permission also
 //! yields the same response twice.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
@@ -64,12 +64,23 @@ impl Baseline {
 
     /// Returns the services that lost their last selected instance in `data`, or their last failing one.
     pub(super) fn emptied_services(&self, data: &Data) -> BTreeSet<String> {
-        let selected = |data: &Data| {
-            let names = data.instances().iter().filter(|instance| !instance.is_failing).map(|instance| &instance.name);
-            names.collect_set().into_iter().cloned().collect_set()
+        /// Maps each service to whether it has a selected instance.
+        fn services(data: &Data) -> BTreeMap<&String, bool> {
+            let mut services = BTreeMap::new();
+            for instance in data.instances() {
+                *services.entry(&instance.name).or_default() |= !instance.is_failing;
+            }
+            services
+        }
+        let current = services(data);
+        let is_emptied = |name: &String, was_selected: bool| {
+            current.get(name).is_none_or(|is_selected| was_selected && !is_selected)
         };
-        let Self::LastResponse(old) = self else { return &self.names().services - &selected(data) };
-        &(&selected(old) - &selected(data)) | &(&self.names().services - &SeenNames::from_data(data).services)
+        let Self::LastResponse(old) = self else {
+            return self.names().services.iter().filter(|name| is_emptied(name, true)).cloned().collect_set();
+        };
+        let emptied = services(old).into_iter().filter(|(name, was_selected)| is_emptied(name, *was_selected));
+        emptied.map(|(name, _)| name.clone()).collect_set()
     }
 
     /// Whether `data` is missing entries of the baseline. An instance is present if its service has one with its key,

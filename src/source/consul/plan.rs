@@ -201,10 +201,10 @@ pub(super) fn build_result<'a>(
             let mut all_instances = Vec::new();
             for endpoint in data_endpoints(query, compiled, &cached_content) {
                 let Content::Service(instances) = content(&endpoint)? else { return None };
-                all_instances.extend(instances.iter().cloned());
+                all_instances.extend(instances.iter());
             }
-            all_instances.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
-            Some(Data::Services(all_instances.into()))
+            all_instances.sort_by_key(|instance| (&instance.node, &instance.id));
+            Some(Data::Services(Arc::new(all_instances.into_iter().cloned().collect())))
         }
         ConsulQuery::Catalog(_) => match content(&catalog(query))? {
             Content::Catalog(names) => {

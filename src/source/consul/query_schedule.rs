@@ -151,6 +151,11 @@ impl EndpointState {
         self.priority == Priority::Urgent
     }
 
+    /// Whether this is a read whose data may have changed: a request is scheduled or in flight.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.kind == Kind::Read && (self.due.is_some() || self.request.request_id.is_some())
+    }
+
     pub(super) fn due(&self) -> Option<Duration> {
         self.due
     }

@@ -1,6 +1,7 @@
 //! Converts Consul's JSON responses to task inputs. Does no I/O, and fails only if a response deviates from Consul's
 //! documentation.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -170,7 +171,6 @@ struct Check {
     status: String,
     #[serde(rename = "ServiceID")]
     service_id: Option<String>,
-    service_name: String,
     output: Option<String>,
     notes: Option<String>,
     modify_index: u64,
@@ -288,14 +288,29 @@ fn aggregate_status(checks: &[Check]) -> &'static str {
 }
 
 fn hash_checks(body: &[u8]) -> Result<BTreeMap<String, u64>, String> {
-    let mut health_checks: Vec<Check> = json(body)?;
-    health_checks.sort_by(|a, b| (&a.service_name, &a.node, &a.id).cmp(&(&b.service_name, &b.node, &b.id)));
-    let mut hashers: BTreeMap<String, DefaultHasher> = BTreeMap::new();
-    for check in health_checks {
-        let hasher = hashers.entry(check.service_name).or_default();
-        (check.node, check.id, check.status, check.modify_index).hash(hasher);
+    #[derive(Deserialize, Default, Hash)]
+    #[serde(rename_all = "PascalCase", default)]
+    struct CheckVersion<'a> {
+        #[serde(borrow)]
+        service_name: Cow<'a, str>,
+        #[serde(borrow)]
+        node: Cow<'a, str>,
+        #[serde(rename = "CheckID", borrow)]
+        id: Cow<'a, str>,
+        #[serde(borrow)]
+        status: Cow<'a, str>,
+        modify_index: u64,
     }
-    Ok(hashers.into_iter().map(|(name, hasher)| (name, hasher.finish())).collect_map())
+    let checks: Vec<CheckVersion<'_>> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let mut sums = BTreeMap::<&str, u64>::new();
+    for check in &checks {
+        let mut hasher = DefaultHasher::new();
+        check.hash(&mut hasher);
+        // A sum does not depend on the order of the checks.
+        let sum = sums.entry(&check.service_name).or_default();
+        *sum = sum.wrapping_add(hasher.finish());
+    }
+    Ok(sums.into_iter().map(|(name, sum)| (name.to_owned(), sum)).collect_map())
 }
 
 fn parse_kv_pairs(body: &[u8]) -> Result<BTreeMap<String, String>, String> {

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, mpsc};
 use super::lookup::Lookups;
 use super::probe::Probe;
 use super::watch_faults::WatchFaults;
-use super::{Client, ConsulError, Settings, Watcher};
+use super::{Client, ConsulError, Event, Settings, Watcher};
 use crate::{Health, ProbeFailure, Resources, Source, Update};
 
 /// An agent's Consul source.
@@ -123,18 +123,25 @@ impl Source for Consul {
 
 /// Forwards the watcher's updates. An outage fails all queries at once, and each [`Update::Health`] makes the agent read
 /// all errors, so consecutive errors become one update.
-async fn forward_updates(mut receiver: mpsc::UnboundedReceiver<super::Update>, updates: mpsc::UnboundedSender<Update>) {
+async fn forward_updates(mut receiver: mpsc::UnboundedReceiver<Event>, updates: mpsc::UnboundedSender<Update>) {
     let mut batch = Vec::new();
     while receiver.recv_many(&mut batch, usize::MAX).await > 0 {
-        batch.dedup_by(|next, previous| next.data.is_err() && previous.data.is_err());
-        for super::Update { query, data, info, received_at, refresh } in std::mem::take(&mut batch) {
-            let query = Query::Consul(query);
-            drop(updates.send(match (data, refresh) {
-                (Ok(_), Some(requested_at)) => Update::Refreshed { query, requested_at },
-                (Ok(data), None) => Update::Data { query, data, info, received_at },
-                (Err(_), _) => Update::Health,
-            }));
+        let mut converted: Vec<_> = batch.drain(..).map(to_update).collect();
+        converted.dedup_by(|next, previous| matches!((next, previous), (Update::Health, Update::Health)));
+        for update in converted {
+            drop(updates.send(update));
         }
+    }
+}
+
+fn to_update(event: Event) -> Update {
+    match event {
+        Event::Confirming(query, is_confirming) => Update::Confirming(Query::Consul(query), is_confirming),
+        Event::Update(super::Update { query, data, info, received_at, refresh }) => match (data, refresh) {
+            (Ok(_), Some(requested_at)) => Update::Refreshed { query: Query::Consul(query), requested_at },
+            (Ok(data), None) => Update::Data { query: Query::Consul(query), data, info, received_at },
+            (Err(_), _) => Update::Health,
+        },
     }
 }
 
@@ -155,9 +162,9 @@ mod tests {
         for is_ok in [false, false, false, true, true, false, false] {
             let data = is_ok.then(|| Arc::new(Data::Kv(BTreeMap::new()))).ok_or(ConsulError::Leaderless);
             let (query, received_at) = (ConsulQuery::Kv(KvQuery::default()), tokio::time::Instant::now());
-            sender
-                .send(crate::consul::Update { query, data, info: ResponseInfo::default(), received_at, refresh: None })
-                .unwrap();
+            let update =
+                crate::consul::Update { query, data, info: ResponseInfo::default(), received_at, refresh: None };
+            sender.send(Event::Update(update)).unwrap();
         }
         drop(sender);
         let (updates, mut forwarded) = mpsc::unbounded_channel();

@@ -27,6 +27,15 @@ use crate::Resources;
 /// The ping timeout. A connection attempt that started during an outage could otherwise hang for much longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the watcher reports, in order.
+#[derive(Debug)]
+pub enum Event {
+    /// A query has a result or an error.
+    Update(Update),
+    /// See [`crate::Update::Confirming`].
+    Confirming(ConsulQuery, bool),
+}
+
 /// An update for one query.
 #[derive(Debug)]
 pub struct Update {
@@ -74,7 +83,7 @@ impl Watcher {
     /// Reads the certificates and starts with no queries. `seed` seeds the retry jitter. Must be called within a
     /// runtime. The receiver gets one message per change. The channel is unbounded, because the data is only an
     /// [`Arc`].
-    pub async fn new(settings: &Settings, seed: u64) -> Result<(Self, mpsc::UnboundedReceiver<Update>), ConsulError> {
+    pub async fn new(settings: &Settings, seed: u64) -> Result<(Self, mpsc::UnboundedReceiver<Event>), ConsulError> {
         let client = Client::new(settings).await?;
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let (updates, receiver) = mpsc::unbounded_channel();
@@ -202,7 +211,7 @@ struct Driver {
     /// Pings in progress. Each returns its datacenter and whether it responded.
     pings: JoinSet<(String, bool)>,
     tickets: BTreeMap<u64, AbortHandle>,
-    updates: mpsc::UnboundedSender<Update>,
+    updates: mpsc::UnboundedSender<Event>,
     health: Arc<Mutex<Health>>,
     started_at: Instant,
     /// When the latest response arrived.
@@ -317,6 +326,9 @@ impl Driver {
                 }
             }
         }
+        for (query, is_confirming) in self.watches.take_confirming_changes() {
+            drop(self.updates.send(Event::Confirming(query, is_confirming)));
+        }
     }
 
     fn send(
@@ -327,6 +339,6 @@ impl Driver {
         refresh: Option<Duration>,
     ) {
         // This fails only during runtime shutdown.
-        drop(self.updates.send(Update { query, data, info, received_at: self.received_at, refresh }));
+        drop(self.updates.send(Event::Update(Update { query, data, info, received_at: self.received_at, refresh })));
     }
 }

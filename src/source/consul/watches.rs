@@ -62,6 +62,7 @@ use super::query_schedule::{EndpointState, Failures, Priority, QuerySchedule, Qu
 use super::request::{Blocking, Endpoint, Scope};
 use super::response::Content;
 use crate::UNSTABLE_WINDOW;
+use crate::confirming::ConfirmingQueries;
 
 /// Minimum interval between requests to one endpoint, plus up to 20% jitter.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -112,6 +113,8 @@ struct QueryState {
     /// Responses to earlier requests may be from a different Consul, or filtered differently: one of a regexp query's
     /// requests failed, an index went backward, or the token changed.
     inconsistent_since: Option<Duration>,
+    /// The endpoints that had no response when the result was last needed.
+    unanswered: Vec<Endpoint>,
 }
 
 /// The watched queries, and what was reported about them.
@@ -129,6 +132,8 @@ struct Queries {
     withheld: WithheldResponses,
     /// Queries that may have lost entries when Consul's index fell.
     awaited: AwaitedQueries,
+    /// The queries that were reported as `unconfirmed` or `withheld`.
+    confirming: ConfirmingQueries<ConsulQuery>,
     /// Queries with a pending refresh.
     refreshes: BTreeMap<ConsulQuery, refresh::Refresh>,
     /// The number of queries that have no result yet.
@@ -327,6 +332,12 @@ impl Watches {
         std::mem::take(&mut self.queries.faults_changed)
     }
 
+    /// Returns the queries that have started or stopped confirming a loss since the last call.
+    pub(super) fn take_confirming_changes(&mut self) -> Vec<(ConsulQuery, bool)> {
+        let Queries { confirming, unconfirmed, withheld, .. } = &mut self.queries;
+        confirming.update(unconfirmed.iter().chain(withheld.queries()))
+    }
+
     /// Returns the number of queries that have no result yet.
     pub(super) fn waiting(&self) -> usize {
         self.queries.waiting
@@ -457,6 +468,7 @@ impl Watches {
             }
         }
         self.queries.readers = readers;
+        self.queries.states.values_mut().for_each(|query_state| query_state.unanswered.clear());
     }
 
     fn remove(&mut self, endpoint: &Endpoint) -> Option<EndpointState> {
@@ -663,6 +675,9 @@ impl Watches {
             self.queries.unconfirmed.insert(query.clone());
             return;
         }
+        if !self.has_all_responses(query) {
+            return;
+        }
         let Some(compiled) = self.queries.compiled.get(query) else { return };
         let Some(data) = plan::build_result(query, compiled, |endpoint| self.content(endpoint)) else { return };
         if self.awaits_lost_entries(query, &data) {
@@ -677,6 +692,21 @@ impl Watches {
         if self.is_loss_confirmed(query, &data, now) {
             self.publish_if_authorized(query, Arc::new(data), now);
         }
+    }
+
+    /// Whether each of a query's endpoints has responded. Each first response of a regexp's services calls this, so it
+    /// visits all of them only when those that were missing have arrived.
+    fn has_all_responses(&mut self, query: &ConsulQuery) -> bool {
+        let Some(query_state) = self.queries.states.get_mut(query) else { return false };
+        let mut unanswered = std::mem::take(&mut query_state.unanswered);
+        while unanswered.pop_if(|endpoint| self.content(endpoint).is_some()).is_some() {}
+        if unanswered.is_empty() {
+            unanswered = self.sources(query);
+            unanswered.retain(|endpoint| self.content(endpoint).is_none());
+        }
+        let has_all = unanswered.is_empty();
+        self.queries.states.entry(query.clone()).and_modify(|query_state| query_state.unanswered = unanswered);
+        has_all
     }
 
     /// Publishes a query's result. `current_at` is when the data was known to be current.

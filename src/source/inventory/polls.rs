@@ -19,6 +19,7 @@ use quorate_core::definition::{Data, Instance, InventoryQuery, QueryFault, Respo
 use super::lister::{Failure, InstanceList};
 use super::selection::{Selection, ServiceIndex};
 use super::settings::{Kind, Settings};
+use crate::confirming::ConfirmingQueries;
 use crate::{SETTLE_DELAY, UNSTABLE_SETTLE_DELAY, UNSTABLE_WINDOW};
 
 /// Maximum retry delay after a failure.
@@ -73,6 +74,7 @@ pub(super) struct PollState {
     watch_failure: Option<WatchFailure>,
     /// When the last `Retry-After` delay ends.
     retry_at: Duration,
+    confirming: ConfirmingQueries<InventoryQuery>,
 }
 
 /// The last failed watch. Retained until another watch lasts from one poll to the next or delivers a change.
@@ -237,6 +239,12 @@ impl PollState {
                 Some((query.clone(), data, ResponseInfo { follows_gap, ..ResponseInfo::default() }))
             })
             .collect()
+    }
+
+    /// Returns the queries that have started or stopped confirming a loss since the last call.
+    pub(super) fn take_confirming_changes(&mut self) -> Vec<(InventoryQuery, bool)> {
+        let confirming = self.queries.iter().filter(|(_, query_state)| query_state.pending_loss.is_some());
+        self.confirming.update(confirming.map(|(query, _)| query))
     }
 
     /// When the watched queries need the next poll.

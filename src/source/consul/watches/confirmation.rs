@@ -15,6 +15,7 @@ use super::{INTERVAL_MIN, Watches};
 use crate::consul::error::ConsulError;
 use crate::consul::permissions::{Baseline, has_shrunk, selected_count};
 use crate::consul::plan::{self, Kind};
+use crate::consul::query_schedule::EndpointState;
 use crate::consul::request::Endpoint;
 use crate::consul::response::Content;
 use crate::{SETTLE_DELAY, UNSTABLE_SETTLE_DELAY};
@@ -89,12 +90,7 @@ impl Watches {
         }
         let ConsulQuery::Services(regexp) = query else { return None };
         let sources = self.sources(query);
-        let is_outdated = |endpoint: &&Endpoint| {
-            let read = self.endpoints.get(endpoint).filter(|endpoint_state| endpoint_state.kind == Kind::Read);
-            read.is_some_and(|endpoint_state| {
-                endpoint_state.due().is_some() || endpoint_state.request.request_id.is_some()
-            })
-        };
+        let is_outdated = |endpoint: &&Endpoint| self.endpoints.get(endpoint).is_some_and(EndpointState::is_outdated);
         let outdated = sources.iter().filter(is_outdated).cloned();
         let emptied_services: Vec<Endpoint> =
             baseline.emptied_services(data).iter().map(|name| Endpoint::for_regexp_match(regexp, name)).collect();

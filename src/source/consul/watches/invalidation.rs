@@ -126,12 +126,18 @@ impl Watches {
     fn request_dump(&mut self, scope: &Scope, now: Duration) -> bool {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(Content::NodeDump(dump)) = self.content(&endpoint) else { return false };
-        let is_usable = dump.instances <= self.watched_service_count(scope) * DUMP_INSTANCES_MAX;
+        let is_usable = self.has_usable_dump(scope);
         let interval = if is_usable { scaled_interval(DUMP_INTERVAL, dump.instances) } else { DUMP_RETRY };
         let interval = interval.max(self.rate_limits.dump_interval(&scope.datacenter));
         let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { return false };
         self.schedule.request(&endpoint, endpoint_state, interval, now);
         is_usable
+    }
+
+    /// Whether the next node dump can identify the services that changed. Otherwise a change rereads all of them.
+    pub(super) fn has_usable_dump(&self, scope: &Scope) -> bool {
+        matches!(self.content(&Endpoint::NodeDump(scope.clone())), Some(Content::NodeDump(dump))
+            if dump.instances <= self.watched_service_count(scope) * DUMP_INSTANCES_MAX)
     }
 
     fn compare_dumps(&mut self, scope: &Scope, previous: Option<PreviousResponse>, now: Duration) {

@@ -76,6 +76,10 @@ impl WithheldResponses {
         self.0.contains_key(query)
     }
 
+    pub(super) fn queries(&self) -> impl Iterator<Item = &ConsulQuery> {
+        self.0.keys()
+    }
+
     /// Requires each response to be read and checked again, without waiting for a backoff.
     pub(super) fn mark_stale(&mut self, now: Duration) {
         for withheld in self.0.values_mut() {

@@ -102,6 +102,8 @@ fn hanging_reads_delay_no_change_or_refresh_in_another_datacenter() {
     for (healthy, failing) in SITES {
         let (mut bench, web) = watching(0, healthy, failing);
         let all: BTreeSet<_> = bench.watches.queries.compiled.keys().cloned().collect();
+        let is_shared = |it: &Endpoint| it.is_in_datacenter(failing) && !plan::is_query_specific(it);
+        assert_eq!(serve(&mut bench, 500, |it| is_shared(it).then(|| Ok(state(it, 8, &["a"])))), []);
         for (index, expected) in [(7, vec![(web.clone(), 1)]), (8, vec![(web.clone(), 2); 2])] {
             let ids = &["a", "b"][..expected[0].1];
             bench.watches.refresh(all.clone(), bench.now, bench.now);

@@ -35,13 +35,31 @@ impl Site {
 
     /// Changes an instance. Returns the services that are read because of it.
     fn change(&mut self, name: &str) -> Vec<String> {
+        self.change_unnoticed(name);
+        self.answer_catalog();
+        self.reads()
+    }
+
+    /// Starts a refresh of all services, and responds to the sentinels and the leader check.
+    fn refresh(&mut self) {
+        self.bench.notices.clear();
+        let all = self.bench.watches.queries.compiled.keys().cloned().collect();
+        self.bench.watches.refresh(all, self.bench.now, self.bench.now);
+        self.bench.drain();
+        assert!(self.bench.out.values().all(|(_, index)| index.is_none()), "no request blocks");
+        self.bench.reply(&Endpoint::LOCAL_LEADER, Ok((0, Content::Leader(true))));
+        self.bench.reply(&Endpoint::Checks(Scope::default()), Ok((1, checks(&[]))));
+        self.bench.reply(&Endpoint::Nodes(Scope::default()), Ok((1, Content::Nodes)));
+        assert!(self.bench.notices.is_empty(), "the catalog has not responded");
+        self.answer_catalog();
+    }
+
+    fn change_unnoticed(&mut self, name: &str) {
         self.index += 1;
         self.indexes.insert(name.into(), self.index);
         if let Some(hash) = self.dump.as_mut().ok().and_then(|dump| dump.services.get_mut(name)) {
             *hash = self.index;
         }
-        self.answer_catalog();
-        self.reads()
     }
 
     /// Responds to all reads for five seconds. Returns the services that were read.
@@ -144,4 +162,48 @@ fn a_change_during_a_dump_does_not_shorten_the_pause_after_it() {
     site.answer_catalog();
     site.bench.reply(&dump, Ok((site.index, Content::NodeDump(site.dump.clone().unwrap().into()))));
     assert!(site.bench.watches.endpoints[&dump].due().unwrap() > site.bench.now + Duration::from_mins(1));
+}
+
+#[test]
+fn an_empty_response_is_reported_as_being_confirmed_until_it_is_withdrawn() {
+    let mut site = Site::new();
+    assert_eq!(site.bench.watches.take_confirming_changes(), []);
+    site.bench.reply(&Endpoint::Checks(Scope::default()), Ok((2, checks(&[("s7", 1)]))));
+    site.bench.reply(&at(&service("s7")), Ok((2, instances(&[]))));
+    assert_eq!(site.bench.watches.take_confirming_changes(), [(service("s7"), true)]);
+    site.indexes.insert("s7".into(), 3);
+    site.reads();
+    assert_eq!(site.bench.watches.take_confirming_changes(), [(service("s7"), false)]);
+}
+
+#[test]
+fn a_refresh_without_a_change_reads_no_service() {
+    let mut site = Site::new();
+    site.refresh();
+    assert_eq!((site.bench.notices.len(), site.reads()), (SERVICES, Vec::new()));
+}
+
+#[test]
+fn a_refresh_waits_for_the_dump_and_the_read_of_a_change_that_no_watch_reported() {
+    let mut site = Site::new();
+    site.change_unnoticed("s7");
+    site.refresh();
+    assert!(site.bench.notices.is_empty());
+    let dump = Content::NodeDump(site.dump.clone().unwrap().into());
+    site.bench.reply(&Endpoint::NodeDump(Scope::default()), Ok((site.index, dump)));
+    let is_refreshed = |site: &Site| site.bench.notices.iter().any(|(query, _)| *query == service("s7"));
+    assert!(site.bench.notices.len() == SERVICES - 1 && !is_refreshed(&site));
+    assert_eq!(site.reads(), ["s7"]);
+    assert!(is_refreshed(&site));
+}
+
+#[test]
+fn a_refresh_reads_all_services_if_the_dump_fails() {
+    let mut site = Site::new();
+    site.change_unnoticed("s7");
+    site.refresh();
+    site.bench
+        .reply(&Endpoint::NodeDump(Scope::default()), Err(ConsulError::Response { status: 403, body: String::new() }));
+    assert!(site.bench.notices.is_empty());
+    assert_eq!((site.reads().len(), site.bench.notices.len()), (SERVICES, SERVICES));
 }
