@@ -7,7 +7,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .harness import (
     PORTS,
@@ -109,11 +109,19 @@ def consul_settings(consul: Server, **more: object) -> str:
     return hcl({"consul": block, "buffer_period": {"enabled": False}})
 
 
-def wrk(server: Server, path: str, seconds: int = 4) -> tuple[float, str]:
-    """Requests per second, and the 99th percentile."""
-    url = f"http://{server.address}{path}"
-    text = subprocess.check_output(["wrk", "-t1", "-c32", f"-d{seconds}s", "--latency", url], text=True, timeout=60)
-    found = re.search(r"\s99%\s+(\S+).*Requests/sec:\s+(\S+)", text, re.DOTALL)
+class Polling(NamedTuple):
+    requests: int
+    # The server's CPU time per request, in microseconds.
+    cpu: float
+    p99: str
+
+
+def wrk(server: Server, path: str, seconds: int = 4, has_keep_alive: bool = True) -> Polling:
+    url, before = f"http://{server.address}{path}", server.cpu()
+    headers = [] if has_keep_alive else ["-H", "Connection: close"]
+    command = ["wrk", "-t1", "-c32", f"-d{seconds}s", "--latency", *headers, url]
+    text = subprocess.check_output(command, text=True, timeout=60)
+    found = re.search(r"\s99%\s+(\S+).*\s(\d+) requests in", text, re.DOTALL)
     if not found or "Non-2xx" in text:
         sys.exit(f"{sys.argv[0]}: {url}:\n{text}")
-    return float(found[2]), found[1]
+    return Polling(int(found[2]), (server.cpu() - before) / int(found[2]) * 1e6, found[1])
