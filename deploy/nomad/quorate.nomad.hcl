@@ -10,7 +10,7 @@ locals {
   # The machines that run agents. `constraint` uses them too, because a data directory stays on its machine.
   machines = ["edge-1", "edge-2", "edge-3"]
   # In MB, for the agent and all its runs together. Terraform and each provider need 100 MB or more, for each of
-  # max_parallel runs. Above this limit the kernel kills one of them.
+  # up to 10 modules. Above this limit the kernel kills one of them.
   memory = 2048
 }
 

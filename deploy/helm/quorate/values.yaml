@@ -66,7 +66,7 @@ storage:
   # Default: the cluster's default storage class. Cannot be changed later.
   className: ""
 
-# Shared by the agent and its runs: Terraform and each provider need 100 MiB or more, for each of max_parallel runs.
+# Shared by the agent and its runs: Terraform and each provider need 100 MiB or more, for each of up to 10 modules.
 resources:
   requests: {cpu: 50m, memory: 256Mi}
   limits: {memory: 2Gi}
