@@ -86,10 +86,13 @@ fn the_agent_recovers_when_consul_restarts_with_an_empty_catalog() {
     until("it says so", || sandbox.log().contains("Consul cannot be read"));
     assert_eq!(agent.status("edge"), "successful");
     consul.restart();
+    assert_eq!(sandbox.resources("edge"), ["api-1"]);
+    // If Consul's index fell, the agent waits for the lost instance to register again.
+    consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
-    until("the new instance is applied", || sandbox.resources("edge") == ["api-2"]);
+    until("the new instance is applied", || sandbox.resources("edge") == ["api-1", "api-2"]);
     consul.register("api", "api-3", "10.0.0.3");
-    until("the next one too", || sandbox.resources("edge") == ["api-2", "api-3"]);
+    until("the next one too", || sandbox.resources("edge") == ["api-1", "api-2", "api-3"]);
     until("it says so", || sandbox.log().contains("Consul is responding again"));
 }
 
