@@ -26,7 +26,7 @@ pub(super) struct Refresh {
 
 #[derive(Debug)]
 enum RefreshStage {
-    /// It is not known yet which services have changed.
+    /// Waiting for the responses that show which services changed.
     FindingChanges,
     /// These endpoints must respond again.
     Reading(Vec<Endpoint>),
