@@ -113,7 +113,7 @@ pub use applied::{AppliedState, LastSuccess, RevisionKey, SyncDifference};
 pub use assigner::{Assigner, NoExecutor};
 pub use attempts::Attempts;
 pub use conflicts::KeyConflict;
-pub use document::InputsDocument;
+pub use document::{InputsDocument, SerializedFields};
 pub(crate) use early_runs::has_early_runs;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};

@@ -3,7 +3,7 @@
 use blake3::Hasher;
 
 use crate::definition::{Fingerprint, MODULE_HASH_LEN};
-use crate::task::StartAttempt;
+use crate::task::{InputsDocument, StartAttempt};
 
 fn add(hasher: &mut Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
@@ -12,7 +12,7 @@ fn add(hasher: &mut Hasher, bytes: &[u8]) {
 /// Starts the hash of a command; the caller adds the executable. Includes the agent, because a command's effect may be
 /// local to one machine. `env` holds the environment variables that the task sets.
 pub fn for_command<'a>(
-    start: &StartAttempt,
+    inputs: &InputsDocument<'_>,
     agent: &str,
     argv: &[String],
     env: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -22,7 +22,7 @@ pub fn for_command<'a>(
     for arg in argv {
         add(&mut hasher, arg.as_bytes());
     }
-    add(&mut hasher, &start.inputs.document(&start.spec).to_bytes());
+    add(&mut hasher, &inputs.to_bytes());
     for (name, value) in env {
         add(&mut hasher, name.as_bytes());
         add(&mut hasher, value.as_bytes());

@@ -4,9 +4,12 @@
 //! The serialized form is hashed, so it must be stable for the same inputs.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasherDefault, DefaultHasher};
 
+use indexmap::IndexMap;
 use quorate_cluster::collections::Collect as _;
 use serde::{Serialize, Serializer};
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 
 use super::output::Inputs;
@@ -35,6 +38,11 @@ impl<'a> InputsDocument<'a> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
+    /// Serializes each field, for several documents that contain them.
+    pub fn serialize_fields(&self) -> SerializedFields {
+        SerializedFields(self.0.iter().map(|(name, field)| (*name, to_raw_value(field).unwrap_or_default())).collect())
+    }
+
     /// Converts the document to a map of JSON values.
     pub fn to_map(&self) -> Map<String, Value> {
         self.0.iter().map(|(name, field)| ((*name).to_owned(), field.to_value())).collect()
@@ -47,6 +55,17 @@ impl Serialize for InputsDocument<'_> {
     }
 }
 
+/// The fields of a document, each as JSON text.
+#[derive(Debug)]
+pub struct SerializedFields(Vec<(&'static str, Box<RawValue>)>);
+
+impl SerializedFields {
+    /// Returns the document, which now only copies its text.
+    pub fn document(&self) -> InputsDocument<'_> {
+        InputsDocument(self.0.iter().map(|(name, json)| (*name, Field::Json(json))).collect())
+    }
+}
+
 /// The value of a field.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
@@ -54,6 +73,7 @@ pub(super) enum Field<'a> {
     Text(String),
     Number(u64),
     Flag(bool),
+    Json(&'a RawValue),
     Members(&'a Value),
     Instances(Vec<Service<'a>>),
     Outputs(BTreeMap<&'a str, &'a BTreeMap<String, Value>>),
@@ -125,19 +145,13 @@ pub(super) fn entries<'a>(inputs: &'a Inputs, input_data: InputData<'a>) -> Opti
 
 /// Returns the instances by key. For duplicate keys, the last instance replaces the first at its position.
 fn services<'a>(inputs: &'a Inputs, selector: &'a Services) -> Vec<(String, EntryValue<'a>)> {
-    let mut service_entries = Vec::new();
-    let mut positions = BTreeMap::new();
+    let mut by_key = IndexMap::with_hasher(BuildHasherDefault::<DefaultHasher>::new());
     for (query, meta) in selector.queries_with_meta() {
         let Some(Data::Services(instances)) = inputs.data.get(&query).map(AsRef::as_ref) else { continue };
-        for instance in instances.iter() {
-            let entry = (instance.key(), EntryValue::Service(Service { instance, meta }));
-            match *positions.entry(entry.0.clone()).or_insert(service_entries.len()) {
-                index if index == service_entries.len() => service_entries.push(entry),
-                index => service_entries[index] = entry,
-            }
-        }
+        by_key
+            .extend(instances.iter().map(|instance| (instance.key(), EntryValue::Service(Service { instance, meta }))));
     }
-    service_entries
+    by_key.into_iter().collect()
 }
 
 /// An instance in the form that is passed to a module.
@@ -196,5 +210,8 @@ mod tests {
         let selector = Services::Names(vec![named("web"), named("db")]);
         let text = serde_json::to_string(&Field::from_input_data(&inputs, InputData::Services(&selector))).unwrap();
         assert_eq!(text, Value::Object(expected).to_string());
+        let field = Field::from_input_data(&inputs, InputData::Services(&selector)).unwrap();
+        let document = InputsDocument(vec![("services", field), ("task", Field::Text("\"é\n".into()))]);
+        assert_eq!(document.serialize_fields().document().to_bytes(), document.to_bytes());
     }
 }

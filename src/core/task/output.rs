@@ -147,6 +147,11 @@ impl StartAttempt {
     /// Returns the input for a command: a JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
     /// scheduled run, `weights` if a block sets it, the fields of [`Inputs::document`], and `added` and `removed` for a task with `changes`.
     pub fn document(&self) -> InputsDocument<'_> {
+        self.document_with(self.inputs.document(&self.spec))
+    }
+
+    /// Returns [`Self::document`], for a caller that already has the document of the inputs.
+    pub fn document_with<'a>(&'a self, inputs: InputsDocument<'a>) -> InputsDocument<'a> {
         let mut fields = vec![
             ("task", Field::Text(self.task.to_string())),
             ("epoch", Field::Number(self.epoch.0)),
@@ -158,7 +163,7 @@ impl StartAttempt {
             block.rendered && matches!(block.data, InputData::Services(it) if it.has_weights())
         };
         fields.extend(input_blocks(&self.spec).iter().any(has_weights).then_some(("weights", Field::Flag(true))));
-        fields.extend(self.inputs.document(&self.spec).0);
+        fields.extend(inputs.0);
         InputsDocument(fields).with_changes(self.instance_changes.as_deref())
     }
 

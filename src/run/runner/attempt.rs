@@ -137,6 +137,7 @@ impl<'a> Attempt<'a> {
             interruption,
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
+            serialized_inputs: OnceLock::new(),
             failed_services: OnceLock::new(),
             has_init_failed: false.into(),
             has_failed_to_connect: false.into(),

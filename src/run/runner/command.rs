@@ -34,7 +34,8 @@ impl CommandRun<'_> {
     /// Writes the input and prepares the process.
     pub(super) async fn prepare(&self) -> Result<Spawn, AttemptError> {
         let (run, start) = (self.run, self.run.start);
-        let (dir, bytes, secrets) = (run.dir().to_owned(), start.document().to_bytes(), run.secrets.clone());
+        let (dir, secrets) = (run.dir().to_owned(), run.secrets.clone());
+        let bytes = start.document_with(run.inputs_document()).to_bytes();
         let piped_input = (bytes.len() <= PIPED_INPUT_MAX).then(|| bytes.clone());
         // The file is for operators, and for programs that do not read standard input. It is private because it may
         // contain secrets.

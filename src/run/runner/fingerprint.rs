@@ -55,7 +55,7 @@ impl InputHasher<'_> {
     async fn hash_command(&self, argv: &[String]) -> Result<Fingerprint, String> {
         let secrets = self.run.secrets.clone().for_comparison();
         let env = secrets.env_vars.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let hasher = for_command(self.run.start, self.run.me.as_str(), argv, env);
+        let hasher = for_command(&self.run.inputs_document(), self.run.me.as_str(), argv, env);
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
         let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
         let hash = move || hash_program(hasher, &program).map_err(|error| format!("{}: {error}", program.display()));

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_base::{clock, runtime, script};
 use quorate_core::definition::FailedServices;
 use quorate_core::state::Token;
-use quorate_core::task::{RunKind, StartAttempt};
+use quorate_core::task::{InputsDocument, RunKind, SerializedFields, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
 use quorate_proto::MemberId;
 use quorate_terraform::StepKind;
@@ -45,6 +45,8 @@ pub(super) struct RunContext<'a> {
     pub(super) resources: ChangedResources,
     /// The exit code of the last process.
     pub(super) exit_code: Mutex<Option<i32>>,
+    /// Set by [`Self::inputs_document`].
+    pub(super) serialized_inputs: OnceLock<SerializedFields>,
     /// The report of a command that failed for some services only.
     pub(super) failed_services: OnceLock<FailedServices>,
     /// Whether the attempt fails because `init` did.
@@ -69,6 +71,13 @@ impl RunContext<'_> {
     pub(super) fn record_failed_step(&self, step: StepKind) -> String {
         self.has_init_failed.store(step == StepKind::Init, Ordering::Relaxed);
         format!("error tf-{} for '{}'", step.as_str(), self.start.task)
+    }
+
+    /// Returns a command's inputs, which are serialized once for its fingerprint and its input.
+    pub(super) fn inputs_document(&self) -> InputsDocument<'_> {
+        self.serialized_inputs
+            .get_or_init(|| self.start.inputs.document(&self.start.spec).serialize_fields())
+            .document()
     }
 
     /// Returns the run's role in a deployment, if any.

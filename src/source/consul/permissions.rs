@@ -51,7 +51,23 @@ impl Baseline {
     /// Returns the permissions for entries that are in the baseline but not in `data`, or `None` if there is no
     /// baseline.
     pub(super) fn permissions_for_lost_entries(&self, data: &Data) -> Option<Vec<Permission>> {
+        if self.is_contained_in(data) {
+            return Some(Vec::new());
+        }
         (!matches!(self, Self::Unknown)).then(|| read_permissions(&self.names().without(&SeenNames::from_data(data))))
+    }
+
+    /// Whether `data` has every instance of the last response, and none of them has started or stopped failing. Most changes
+    /// are like this, and need no sets of all names.
+    fn is_contained_in(&self, data: &Data) -> bool {
+        fn identity(instance: &Instance) -> (&str, &str, &str, bool) {
+            (&instance.id, &instance.node, &instance.name, instance.is_failing)
+        }
+        let Self::LastResponse(old) = self else { return false };
+        let Data::Services(old) = &**old else { return false };
+        // Both lists are in the same order.
+        let mut current = data.instances().iter().map(identity);
+        old.iter().map(identity).all(|old| current.any(|instance| instance == old))
     }
 
     pub(super) fn names(&self) -> Arc<SeenNames> {
@@ -71,6 +87,9 @@ impl Baseline {
                 *services.entry(&instance.name).or_default() |= !instance.is_failing;
             }
             services
+        }
+        if self.is_contained_in(data) {
+            return BTreeSet::new();
         }
         let current = services(data);
         let is_emptied = |name: &String, was_selected: bool| {
@@ -370,6 +389,21 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn a_service_is_emptied_even_if_the_response_has_grown() {
+        let data = |names: &[&str], failing: &str| {
+            let one =
+                |name: &&str| Instance { name: (*name).into(), is_failing: *name == failing, ..Instance::default() };
+            Data::Services(Arc::new(names.iter().map(one).collect()))
+        };
+        let baseline = Baseline::LastResponse(data(&["db", "web"], "").into());
+        let emptied = |names: &[&str], failing| Vec::from_iter(baseline.emptied_services(&data(names, failing)));
+        assert!(emptied(&["api", "db", "dns", "web"], "dns").is_empty());
+        assert!(emptied(&["web", "db"], "").is_empty());
+        assert_eq!(emptied(&["api", "db", "dns"], ""), ["web"]);
+        assert_eq!(emptied(&["api", "db", "web"], "db"), ["db"]);
     }
 
     #[test]

@@ -95,7 +95,11 @@ impl World {
         let host = &self.hosts[life.host];
         let Attempt { start, pinned, .. } = &host.process.as_ref().unwrap().attempts[&run];
         let base = match &start.spec.work {
-            Work::Command { argv } => fingerprint::for_command(start, host.id.as_str(), argv, []).finalize().into(),
+            Work::Command { argv } => {
+                fingerprint::for_command(&start.inputs.document(&start.spec), host.id.as_str(), argv, [])
+                    .finalize()
+                    .into()
+            }
             Work::Terraform(work) => {
                 let values = serde_json::to_string(&(start.inputs.document(&start.spec), &work.variables)).unwrap();
                 let token = if self.setup == Setup::PerAgentCredentials { host.id.to_string() } else { String::new() };
