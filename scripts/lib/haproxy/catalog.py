@@ -28,6 +28,7 @@ def follow_page(site: CatalogSite) -> None:
     [first] = site.balancers
     served = site.responders(first, "web", 10)
     check(served == {address_of("web", 1): 5, address_of("web", 2): 5}, "HAProxy balances the requests", served)
+    deploy_templates = site.commands["Edit a template"]
     with site.traffic("while a template is edited, and a TLS service is added", reloads=2):
         with Path("haproxy/templates/default.cfg").open("a") as template:
             template.write("    default-server maxconn 99\n")
@@ -36,6 +37,10 @@ def follow_page(site: CatalogSite) -> None:
         check(limits == {"99"}, "the edit is in effect when the run has ended", limits)
         shutil.copy("api.crt", "haproxy/services-ca.pem")
         site.follow("TLS backends")
+    # A check's TLS handshake must end within `inter` and `timeout connect`. On a busy machine, it can exceed 1 s.
+    with Path("haproxy/templates/tls.cfg").open("a") as template:
+        template.write("    timeout connect 10s\n    default-server inter 10s downinter 1s fastinter 1s\n")
+    execute(deploy_templates)
     site.services.append("api")
     site.check_routes()
     with site.traffic("while a canary is added"):
