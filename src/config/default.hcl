@@ -345,15 +345,24 @@ driver "terraform" {
 #   description = ""
 #   enabled     = true
 #
-#   # Set either `command` or `module`. A command runs without a shell, and receives its input as JSON on standard input
-#   # and in the file at QUORATE_INPUT. Module paths that start with ./ or ../ are relative to the directory where the
-#   # agent is started.
+#   # Set `module`, or else `command`, `template` or both. A command runs without a shell, and receives its input as
+#   # JSON on standard input and in the file at QUORATE_INPUT. Module paths that start with ./ or ../ are relative to the
+#   # directory where the agent is started.
 #   command = ["./render", "--out", "/etc/haproxy/backends.cfg"]
 #   # module         = "./modules/edge"
 #   # version        = ""
 #   # providers      = ["fw.east"]
 #   # variable_files = ["edge.tfvars"]
 #   # variables      = { zone = "dmz" }
+#
+#   # A file to render from the task's inputs, from a `source` or from `contents`. Repeatable. A task has one command:
+#   # in this block, it runs only when a file changed. If the run fails, the old files are put back.
+#   # template {
+#   #   source      = "/etc/quorate/services.ctmpl"
+#   #   destination = "/var/lib/quorate/nginx/services.conf"
+#   #   perms       = "0644"
+#   #   command     = ["sudo", "-n", "nginx", "-s", "reload"]
+#   # }
 #
 #   # Variables to redact from the API, events, logs and Terraform output. Values from file(..), env(..) and Vault are
 #   # always redacted.
