@@ -43,6 +43,11 @@ fn failover_drill() {
 }
 
 #[test]
+fn nginx_guide() {
+    passes("scripts/suites/nginx");
+}
+
+#[test]
 fn site_example() {
     passes("examples/site/run");
 }

@@ -20,6 +20,7 @@ SCP = """to=${*: -1}; host=${to%%:*}; path=${to#*:}
 exec cp "${@:1:$#-1}" "/proc/$(cat "$HOME/hosts/${host#root@}.pid")/root$path"
 """
 # Starts or restarts the unit's command as the unit's user, and returns when the agent listens. Queries fail.
+# If the host has the program `unit-sandbox`, that runs the command.
 SYSTEMCTL = """setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quorate.service; }
 starts() { grep -c 'the HTTP API listens' /agent.log; }
 case $1 in enable | start | restart) ;; *) exit 1 ;; esac
@@ -30,7 +31,7 @@ for name in $(setting RuntimeDirectory); do
 done
 before=$(starts)
 cd "$(setting WorkingDirectory)" && umask "$(setting UMask)"
-setpriv --reuid "$(setting User)" --regid "$(setting Group)" --init-groups \\
+$(command -v unit-sandbox) setpriv --reuid "$(setting User)" --regid "$(setting Group)" --init-groups \\
     env $(setting Environment) sh -c "exec $(setting ExecStart)" >>/agent.log 2>&1 &
 echo $! >/agent.pid
 while [ "$(starts)" = "$before" ]; do kill -0 $! || exit 1; sleep 0.1; done

@@ -55,6 +55,15 @@ skip_python_launcher() {
     [ "$python" -ef "$(command -v python3)" ] || PATH=${python%/*}:$PATH
 }
 
+# Installs nginx and sudo. Debian's package starts a server on port 80, which no test uses. An earlier installation is left alone.
+nginx_without_service() {
+    local earlier
+    earlier=$(command -v nginx) || true
+    tools nginx sudo
+    if [ -n "$earlier" ] || lacks nginx; then return 0; fi
+    { invoke-rc.d nginx stop; update-rc.d nginx disable; } >/dev/null 2>&1 || true
+}
+
 # Whether to fetch a large tool for the tier that `prepare` was called with.
 is_wanted() {
     [ "$tier" = all ] || first_tier_needs "$1"
@@ -67,10 +76,11 @@ prepare() {
     tools curl git ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
         dnsmasq:dnsmasq-base faketime man:man-db script:bsdutils
     if is_wanted chromium; then
-        tools chromium chromedriver:chromium-driver nginx
+        tools chromium chromedriver:chromium-driver
         # The browser tests prefer this smaller program, which Ubuntu does not package.
         command -v chromium-headless-shell >/dev/null || install chromium-headless-shell
     fi
+    ! is_wanted nginx || nginx_without_service
     if is_wanted named; then
         tools named:bind9 dig:bind9-dnsutils nsupdate:bind9-dnsutils jq
     fi
