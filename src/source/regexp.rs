@@ -50,10 +50,12 @@ impl<'a> Translator<'a> {
                 out += &repetition;
             } else if self.eat("(") {
                 let outer_flags = self.flags;
-                if self.group()? {
+                let opening = self.group()?;
+                if !opening.is_empty() {
                     flag_stack.push(outer_flags);
-                    out += "(?:";
                 }
+                // Go allows the same name twice.
+                out += if opening.ends_with('>') && out.contains(&opening) { "(" } else { &opening };
             } else if self.eat(")") {
                 self.flags = flag_stack.pop()?;
                 out += ")";
@@ -92,15 +94,18 @@ impl<'a> Translator<'a> {
         Some(if self.eat("?") == self.flags.is_lazy { quantifier.to_owned() } else { format!("{quantifier}?") })
     }
 
-    /// Reads the name or flags after `(`. Returns `false` for standalone flags, which do not open a group.
-    fn group(&mut self) -> Option<bool> {
+    /// Reads the name or flags after `(`. Returns how the group opens, which is empty for standalone flags.
+    fn group(&mut self) -> Option<String> {
         if self.eat("?P<") || self.eat("?<") {
             let name;
             (name, self.remaining) = self.remaining.split_once('>')?;
-            return (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')).then_some(true);
+            let is_valid = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+            // Only Go allows a digit at the start.
+            let has_rust_name = !name.starts_with(|c: char| c.is_ascii_digit());
+            return is_valid.then(|| if has_rust_name { format!("(?P<{name}>") } else { "(".to_owned() });
         }
         if !self.eat("?") {
-            return Some(true);
+            return Some("(".to_owned());
         }
         let (mut enable, mut previous) = (true, '?');
         loop {
@@ -111,7 +116,7 @@ impl<'a> Translator<'a> {
                 's' => self.flags.dot_matches_newline = enable,
                 'U' => self.flags.is_lazy = enable,
                 '-' if enable => enable = false,
-                ':' | ')' if previous != '-' => return Some(c == ':'),
+                ':' | ')' if previous != '-' => return Some(if c == ':' { "(?:" } else { "" }.to_owned()),
                 _ => return None,
             }
             previous = c;
@@ -248,6 +253,12 @@ mod tests {
             let regexp = compile(text).expect(text);
             assert!(regexp.is_match(matching) && !regexp.is_match(other), "{text}");
         }
+    }
+
+    #[test]
+    fn groups_keep_their_numbers_and_names() {
+        let regexp = compile(r"(?:a)(?P<1st>b)(?i)(?P<n>C)(?P<n>d)(\w)").unwrap();
+        assert_eq!(regexp.replace("abcde", "$4$3${n}$1"), "edcb");
     }
 
     #[test]
