@@ -124,6 +124,7 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::SourceFailing
         | Kind::KeyConflict
         | Kind::NoExecutor
+        | Kind::UnboundTemplates
         | Kind::StateLocked
         | Kind::Rejected => Blocked,
         // These can clear without an operator, for example at the next scheduled run.

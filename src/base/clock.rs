@@ -21,6 +21,11 @@ pub fn monotonic() -> Duration {
     read(ClockId::Monotonic)
 }
 
+/// Returns the CPU time that the calling thread has used.
+pub fn thread_cpu_time() -> Duration {
+    read(ClockId::ThreadCPUTime)
+}
+
 /// Returns the wall-clock time, for display and cron schedules. The protocol must never use it.
 pub fn wall() -> Timestamp {
     Timestamp::now()

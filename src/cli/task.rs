@@ -211,7 +211,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
 /// Returns the label for what a task runs.
 fn fetch_work_label(client: &Client, name: &str) -> &'static str {
     let definition = client.call(GET_TASK.with_path_param(name));
-    definition.map_or("Runs", |body| if body["task"]["command"].is_null() { "Module" } else { "Command" })
+    definition.map_or("Runs", |body| if body["task"]["module"].is_null() { "Command" } else { "Module" })
 }
 
 /// Returns the task's API representation, with `stale_since` if the response did not come from a leader.

@@ -37,6 +37,8 @@ pub enum Feature {
     NothingChanged,
     /// Instance changes run early, and a revision tells a written buffer period from the default.
     EarlyRuns,
+    /// A task renders files.
+    Templates,
 }
 
 impl Feature {
@@ -49,7 +51,8 @@ impl Feature {
             | Self::DirectoryCommits
             | Self::RetiredAddresses
             | Self::NothingChanged
-            | Self::EarlyRuns => 14,
+            | Self::EarlyRuns
+            | Self::Templates => 14,
         }
     }
 
@@ -63,6 +66,7 @@ impl Feature {
             Self::RetiredAddresses => "retiring a provider address",
             Self::NothingChanged => "reporting an attempt without changes",
             Self::EarlyRuns => "an early run",
+            Self::Templates => "a `template` block",
         }
     }
 }

@@ -206,8 +206,17 @@ fn unknown_key_error(entry: &Entry, keys: &[&str], path: &str) -> Diagnostic {
     let help = match (path, key.as_str()) {
         ("", "provider") => "use `terraform_provider`".to_owned(),
         ("", "gossip" | "cluster") => format!("`{key}` belongs inside `high_availability {{ cluster {{ .. }} }}`"),
+        ("", "template") => "`template` belongs inside a `task`".to_owned(),
+        ("task.template", "exec" | "command_timeout" | "wait") => {
+            "use `command`, and the task's `timeout` and `buffer_period`".to_owned()
+        }
+        ("task.template", "left_delimiter" | "right_delimiter") => {
+            r#"remove it, and write {{ "{{" }} for literal braces"#.to_owned()
+        }
+        ("task.template", "user" | "group" | "uid" | "gid") => "use the task's `run_as`".to_owned(),
         _ => match closest_match(key, keys) {
             Some(closest) => format!("did you mean `{closest}`?"),
+            None if path == "task.template" => format!("remove it; the valid keys are {}", keys.join(", ")),
             None if keys.is_empty() => "this block takes no keys".to_owned(),
             None => format!("valid keys: {}", keys.join(", ")),
         },

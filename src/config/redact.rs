@@ -18,8 +18,18 @@ use super::raw;
 use super::read::closest_match;
 
 /// Blocks and keys in which any value may be a secret.
-const SECRET_BLOCKS: [&str; 9] =
-    ["auth", "authorization", "backend", "headers", "provider", "set", "task_env", "terraform_provider", "variables"];
+const SECRET_BLOCKS: [&str; 10] = [
+    "auth",
+    "authorization",
+    "backend",
+    "contents",
+    "headers",
+    "provider",
+    "set",
+    "task_env",
+    "terraform_provider",
+    "variables",
+];
 /// Keys whose value is a program and its arguments.
 const COMMANDS: [&str; 2] = ["command", "policy"];
 /// Free-form maps that contain no secrets.

@@ -37,6 +37,7 @@ mod shell;
 mod syslog;
 mod task;
 mod telemetry;
+pub(crate) mod template;
 mod timing;
 mod variables;
 mod witness;
@@ -189,6 +190,7 @@ pub(super) fn settings(
         warn_undefined_providers(&block.value, spec, &settings, problems);
         cluster::warn_pinned_version(&block.value, spec, settings.cluster.as_ref(), problems);
     }
+    template::check_all(raw, &settings, problems);
     Some(role::strip_for_witness(raw, settings, problems))
 }
 

@@ -136,27 +136,36 @@ pub(super) fn read_referenced_file(
     help: &str,
     problems: &mut Diagnostics,
 ) -> Option<String> {
-    let mut read_problems = Diagnostics::default();
-    let text = read_text(Path::new(&file.value), full_path, &mut read_problems);
-    for problem in read_problems.into_sorted() {
+    read_referenced_verbatim(file, full_path, help, problems).map(with_line_feeds)
+}
+
+/// Like [`read_referenced_file`], but keeps the line endings.
+pub(super) fn read_referenced_verbatim(
+    file: &Spanned<String>,
+    full_path: &Path,
+    help: &str,
+    problems: &mut Diagnostics,
+) -> Option<String> {
+    let report = |error| {
+        let problem = read_diagnostic(Path::new(&file.value), error);
         let help = problem.help.clone().unwrap_or_else(|| help.to_owned());
         problems.add(problem.at(&file.span, "referenced here").help(help));
-    }
-    text
+    };
+    text_file::read(full_path, FILE_SIZE_MAX).map_err(report).ok()
 }
 
 /// Reads a text file of limited size. Returns `None` after reporting an error.
 pub(super) fn read_text(path: &Path, full_path: &Path, problems: &mut Diagnostics) -> Option<String> {
-    match text_file::read(full_path, FILE_SIZE_MAX) {
-        // Lines that end in a carriage return alone would be one line, and the first comment would hide all others.
-        Ok(text) if text.contains('\r') && !text.trim_end().contains('\n') => {
-            Some(text.replace("\r\n", "\n").replace('\r', "\n"))
-        }
-        Ok(text) => Some(text),
-        Err(error) => {
-            problems.add(read_diagnostic(path, error));
-            None
-        }
+    let text = text_file::read(full_path, FILE_SIZE_MAX);
+    text.map(with_line_feeds).map_err(|error| problems.add(read_diagnostic(path, error))).ok()
+}
+
+/// Lines that end in a carriage return alone would be one line, and the first comment would hide all others.
+fn with_line_feeds(text: String) -> String {
+    if text.contains('\r') && !text.trim_end().contains('\n') {
+        text.replace("\r\n", "\n").replace('\r', "\n")
+    } else {
+        text
     }
 }
 

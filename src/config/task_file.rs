@@ -1,6 +1,6 @@
 //! Converts a task file for `task create` or `task deploy` to an API task object.
 //!
-//! The client reads the variable files. The module path is sent unchanged, and the server resolves it.
+//! The client reads the variable files and templates. The module path is sent unchanged, and the server resolves it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::RawTask;
 use super::read::{Read as _, Spanned};
-use super::resolve::{ConfigContext, TaskFormat, one_task};
+use super::resolve::{ConfigContext, TaskFormat, one_task, template};
 use super::source;
 use super::span::SourceFile;
 use super::task_keys::FILE_ONLY;
@@ -38,6 +38,8 @@ pub struct TaskFile {
     pub spec: TaskSpec,
     /// The task's variable files.
     pub variable_files: Vec<PathBuf>,
+    /// The `source` of each template that has one, with its destination.
+    pub template_sources: Vec<(PathBuf, String)>,
     /// The relative paths in `command` that are files on this machine, as they are written.
     pub command_files: Vec<String>,
     /// Warnings about the file.
@@ -200,12 +202,19 @@ fn resolve(
     }
     let variable_files =
         task.variable_files.iter().flat_map(|files| &files.value).map(|it| cwd.join(&it.value)).collect();
-    Ok(TaskFile { path, object, spec, variable_files, command_files: command_files(task, cwd), warnings: diagnostics })
+    let templates = template::blocks(task).iter().zip(&spec.run.templates);
+    let template_sources = templates
+        .filter_map(|(block, it)| Some((cwd.join(&block.value.source.as_ref()?.value), it.destination.clone())))
+        .collect();
+    let command_files = command_files(task, cwd);
+    Ok(TaskFile { path, object, spec, variable_files, template_sources, command_files, warnings: diagnostics })
 }
 
 /// Finds the files under `cwd` that a command refers to, also in the text of a shell script.
 fn command_files(task: &RawTask, cwd: &Path) -> Vec<String> {
-    let Some(Kind::List(arguments)) = task.command.as_ref().map(|it| &it.value.kind) else { return Vec::new() };
+    let command =
+        task.command.as_ref().or_else(|| template::blocks(task).iter().find_map(|it| it.value.command.as_ref()));
+    let Some(Kind::List(arguments)) = command.map(|it| &it.value.kind) else { return Vec::new() };
     let mut files: Vec<String> = Vec::new();
     for (index, argument) in arguments.iter().enumerate() {
         let Kind::Text(text) = &argument.kind else { continue };

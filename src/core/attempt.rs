@@ -45,7 +45,15 @@ pub fn may_withdraw_warning(start: &StartAttempt) -> bool {
 pub fn may_skip(start: &StartAttempt, has_dynamic_secrets: bool) -> bool {
     start.skip_if_fingerprint.is_some()
         && start.kind.applies()
+        && !start.forces_command
         && !(has_dynamic_secrets && start.trigger.is_condition_change())
+}
+
+/// Whether an attempt runs its command after it has written its templates. `files_need_command` is whether it changed
+/// a file, or an earlier attempt did and no command has succeeded since.
+pub fn runs_command(start: &StartAttempt, files_need_command: bool) -> bool {
+    let has_block_command = start.spec.run.templates.iter().any(|template| template.has_command);
+    start.spec.has_own_command() || has_block_command && (files_need_command || start.forces_command)
 }
 
 /// Whether a remote data source prevents skipping this attempt. A condition trigger signals an external change, and the

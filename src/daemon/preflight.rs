@@ -228,7 +228,7 @@ fn missing_secrets(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
     let settings =
         quorate_terraform::Settings { backend: None, ..settings.terraform.for_tasks(std::slice::from_ref(task)) };
     let task = task.name.to_string();
-    let templates = RunTemplates { task, is_inventory: false, settings, variables, run_env: env_overrides };
+    let templates = RunTemplates { task, settings, variables, run_env: env_overrides, ..RunTemplates::default() };
     template::local_errors(templates, env).iter().map(ToString::to_string).collect()
 }
 

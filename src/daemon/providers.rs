@@ -4,6 +4,7 @@ mod failures;
 mod stable;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,7 +16,8 @@ use quorate_base::{clock, runtime};
 use quorate_config::{Settings, Sources};
 use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
-use quorate_source::{consul, vault};
+use quorate_source::{consul, regexp, vault};
+use quorate_terraform::template::files::{FileInputs, RenderedFiles, render_files, vault_reads};
 use quorate_terraform::template::{
     FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
     render_local,
@@ -120,7 +122,7 @@ impl TemplateClients {
 
 /// Renders a run's templates when the run starts. Vault and files are read at that time.
 pub(super) struct RunTemplateRenderer {
-    env: BTreeMap<String, String>,
+    env: Arc<BTreeMap<String, String>>,
     clients: TemplateClients,
 }
 
@@ -134,7 +136,7 @@ impl std::fmt::Debug for RunTemplateRenderer {
 impl RunTemplateRenderer {
     /// Creates the renderer with the environment and clients from agent startup.
     pub(super) fn new(env: BTreeMap<String, String>, clients: TemplateClients) -> Self {
-        Self { env, clients }
+        Self { env: Arc::new(env), clients }
     }
 
     async fn values(&self, templates: &RunTemplates) -> Result<RunValues, RenderError> {
@@ -146,8 +148,7 @@ impl RunTemplateRenderer {
                 leases: RunLeases::default(),
             });
         }
-        let timeout = self.clients.token_deadline.saturating_sub(clock::now().mono).max(RUN_TOKEN_TIMEOUT);
-        self.clients.wait_for_token(templates, timeout).await;
+        self.wait_for_token(templates).await;
         let (rendered, FetchedSecrets { responses, stable, has_dynamic, leases }) =
             self.clients.render_templates(templates, &self.env).await?;
         let with_placeholders = if has_dynamic {
@@ -160,6 +161,32 @@ impl RunTemplateRenderer {
             with_placeholders,
             leases: self.group_leases_by_use(templates, &responses, leases).await?,
         })
+    }
+
+    async fn wait_for_token(&self, templates: &RunTemplates) {
+        let timeout = self.clients.token_deadline.saturating_sub(clock::now().mono).max(RUN_TOKEN_TIMEOUT);
+        self.clients.wait_for_token(templates, timeout).await;
+    }
+
+    async fn files(&self, inputs: FileInputs) -> Result<RenderedFiles, RenderError> {
+        let reads = RunTemplates { vault_reads: vault_reads(&inputs.spec), ..RunTemplates::default() };
+        self.wait_for_token(&reads).await;
+        let result =
+            render_files(inputs, self.env.clone(), |text| Ok(regexp::compile(text)?), |it| self.static_secret(it))
+                .await;
+        let vault_error = result.as_ref().err().filter(|error| !matches!(error, RenderError::Template(..)));
+        self.clients.failed.record(&reads, vault_error);
+        result
+    }
+
+    /// Reads a secret for a file. A dynamic one is revoked at once.
+    async fn static_secret(&self, lookup: Lookup) -> Result<Value, FetchError> {
+        let fetched = Mutex::default();
+        let response = self.clients.fetch(lookup, &fetched).await?;
+        if fetched.into_inner().has_dynamic {
+            return Err("it is dynamic, so it would expire in the file: render it with Vault Agent".to_owned().into());
+        }
+        Ok(response)
     }
 
     /// Groups the leases by where their secrets are used. A template may compute its path, so the variables are
@@ -189,6 +216,10 @@ impl RunTemplateRenderer {
 impl Secrets for RunTemplateRenderer {
     fn render<'a>(&'a self, templates: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, RenderError>> {
         Box::pin(self.values(templates))
+    }
+
+    fn render_files(&self, inputs: FileInputs) -> BoxFuture<'_, Result<RenderedFiles, RenderError>> {
+        Box::pin(self.files(inputs))
     }
 
     fn has_failed(&self, template: &str) -> bool {

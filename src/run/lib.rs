@@ -11,12 +11,16 @@ pub mod traces;
 use futures_util::future::BoxFuture;
 use quorate_source::consul;
 use quorate_source::vault::{self, Lease};
+use quorate_terraform::template::files::{FileInputs, RenderedFiles};
 use quorate_terraform::template::{RenderError, RenderedTemplates, RunTemplates, TextLocation};
 
 /// Resolves a run's secrets from files, the environment and Vault. Implemented by a crate with access to all three.
 pub trait Secrets: std::fmt::Debug + Send + Sync {
     /// Renders the templates in a run's strings.
     fn render<'a>(&'a self, templates: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, RenderError>>;
+
+    /// Renders a task's `template` blocks.
+    fn render_files(&self, inputs: FileInputs) -> BoxFuture<'_, Result<RenderedFiles, RenderError>>;
 
     /// Whether a template that uses Vault failed at startup or for a run, and has not been rendered since.
     fn has_failed(&self, template: &str) -> bool;

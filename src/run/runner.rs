@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`attempt`] | sequences every kind of run: revision, secrets, journal, then the command or module |
 //! | [`speculative`] | gives a speculative plan a copy of the task directory |
+//! | [`files`] | writes the task's templates to their [`destinations`], or shows their [`file_plan`] |
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace and coordinates the modules below |
 //! | [`state`] | ensures that Terraform gets the current state, and that it is saved |
@@ -23,8 +24,11 @@ mod authority;
 mod boot;
 mod command;
 mod data_sources;
+mod destinations;
 mod directory_locks;
 mod existing_files;
+pub mod file_plan;
+mod files;
 mod fingerprint;
 mod first_run;
 mod hidden_inputs;
@@ -74,6 +78,7 @@ use quorate_guardian::RunKey;
 use quorate_proto::MemberId;
 use quorate_report::metrics::{Metrics, Outcome as Counted};
 use quorate_terraform::template::RunTemplates;
+use quorate_terraform::template::files::vault_reads;
 use tracing::{debug, info};
 
 pub use self::acceptance::AcceptError;
@@ -162,7 +167,7 @@ impl Runner {
 
     /// Returns all of a run's strings that may contain templates.
     pub fn templates(&self, spec: &TaskSpec) -> RunTemplates {
-        self.environment.templates(spec, &self.terraform.settings())
+        RunTemplates { vault_reads: vault_reads(spec), ..self.environment.templates(spec, &self.terraform.settings()) }
     }
 
     /// Writes the directories of disabled tasks. See [`prepare`].

@@ -8,11 +8,19 @@ use serde_json::Value;
 use super::hcl::reader::{self, Content, Item};
 use super::template::is_template_variable;
 
-/// Reduces an API task object to what a reader may see: no values of variables, and no arguments of its command.
+/// Reduces an API task object to what a reader may see: no values of variables, no text of a template, and no
+/// arguments of its command.
 pub fn hide_values(task: &mut Value) {
     hide_variables(task, |_| true);
-    if let Some(Value::Array(command)) = task.get_mut("command") {
-        command.truncate(1);
+    let hide_arguments = |block: &mut Value| {
+        if let Some(Value::Array(command)) = block.get_mut("command") {
+            command.truncate(1);
+        }
+    };
+    hide_arguments(task);
+    for template in task.get_mut("template").and_then(Value::as_array_mut).into_iter().flatten() {
+        template["contents"] = REDACTED.into();
+        hide_arguments(template);
     }
 }
 

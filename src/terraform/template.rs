@@ -6,18 +6,26 @@
 //! The values that all templates need at that point are fetched concurrently, each only once, and evaluation restarts.
 //! Nothing is therefore fetched for a branch that is not taken. Each run renders from scratch, and nothing is stored.
 //!
-//! `define` and the functions that list services, nodes and keys are not supported. The error for an unknown function
-//! lists the supported ones. A template library would not track which parts of the output are secret.
+//! A task's `template` blocks use the same engine, with more functions and higher limits: see [`files`]. `define` is not
+//! supported. The error for an unknown function lists the supported ones. A template library would not track which parts
+//! of the output are secret.
 
+mod budget;
 mod evaluate;
+mod file_functions;
+pub mod files;
 mod functions;
+mod inputs;
 mod parse;
 mod texts;
+mod tracked;
+mod value;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evaluate::{EvalError, evaluate};
+use evaluate::{EvalError, Evaluator};
+pub use file_functions::CompileRegexp;
 use quorate_base::credential::{Credential, Syntax};
 use quorate_base::runtime;
 use quorate_core::definition::Limit;
@@ -32,10 +40,17 @@ pub const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub const COMPUTED_PATH: &str = "..";
 /// The maximum size of a file used as a value, in bytes. Large enough for a key and its certificate chain.
 const FILE_MAX: u64 = 256 * 1024;
-/// The maximum size of a template's output, in bytes.
-const TEXT_MAX: usize = 1024 * 1024;
 /// The maximum number of values that one template can fetch.
 const LOOKUPS_MAX: usize = 100;
+
+/// What a template produces, which decides its functions and limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    /// A string in the configuration, as in CTS.
+    Setting,
+    /// A file, as in consul-template.
+    File,
+}
 
 /// An external value that a template needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +61,7 @@ pub enum Lookup {
     Secret(String),
     /// Vault's full response to a write of this data to this path, such as a new certificate.
     SecretWrite(String, Box<WriteData>),
-    /// The contents of a local file, without the trailing newline.
+    /// The contents of a local file. A setting gets them without the trailing newline.
     File(String),
 }
 
@@ -177,22 +192,7 @@ async fn render_with_timeout<T: Templated, F>(
 where
     F: Future<Output = Result<Value, FetchError>>,
 {
-    let fetch_one = async |(lookup, location): (Lookup, TextLocation)| {
-        let result = match &lookup {
-            Lookup::File(path) => {
-                let path = path.clone();
-                tokio::time::timeout(timeout, runtime::spawn_blocking(move || Ok(read_file(&path)?))).await
-            }
-            Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
-                tokio::time::timeout(timeout, fetch(lookup.clone())).await
-            }
-        };
-        match result {
-            Ok(Ok(value)) => Ok((lookup, value)),
-            Ok(Err(reason)) => Err(RenderError::Fetch(location, lookup, reason)),
-            Err(_) => Err(RenderError::TimedOut(location, lookup)),
-        }
-    };
+    let fetch_one = |(lookup, location)| fetch_value(lookup, location, Dialect::Setting, timeout, &fetch);
     lookups(texts, has_vault)?;
     let mut fetched = BTreeMap::new();
     let mut round = 0;
@@ -204,6 +204,37 @@ where
         let results = futures_util::future::join_all(pending_lookups.into_iter().map(fetch_one)).await;
         fetched.extend(results.into_iter().collect::<Result<Vec<_>, _>>()?);
         round += 1;
+    }
+}
+
+/// Reads a local file, or gets any other value from `fetch`.
+async fn fetch_value<F>(
+    lookup: Lookup,
+    location: TextLocation,
+    dialect: Dialect,
+    timeout: Duration,
+    fetch: &impl Fn(Lookup) -> F,
+) -> Result<(Lookup, Value), RenderError>
+where
+    F: Future<Output = Result<Value, FetchError>>,
+{
+    let result = match &lookup {
+        Lookup::File(path) => {
+            let path = path.clone();
+            let read = move || match dialect {
+                Dialect::Setting => Ok(read_file(&path)?),
+                Dialect::File => Ok(read_whole_file(&path)?.into()),
+            };
+            tokio::time::timeout(timeout, runtime::spawn_blocking(read)).await
+        }
+        Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
+            tokio::time::timeout(timeout, fetch(lookup.clone())).await
+        }
+    };
+    match result {
+        Ok(Ok(value)) => Ok((lookup, value)),
+        Ok(Err(reason)) => Err(RenderError::Fetch(location, lookup, reason)),
+        Err(_) => Err(RenderError::TimedOut(location, lookup)),
     }
 }
 
@@ -326,7 +357,8 @@ fn evaluate_round<T: Templated>(
     let (mut pending_lookups, mut missing) = (BTreeMap::new(), None);
     rendered.visit_strings(&mut |location, text| {
         let Some(nodes) = parse::template(text).map_err(TemplateError)? else { return Ok(()) };
-        match evaluate(&nodes, env, fetched) {
+        let result = Evaluator::for_setting(env, fetched).evaluate(&nodes);
+        match result {
             Ok(output) => {
                 *text = output.text;
                 secrets.extend(output.secrets);
@@ -416,8 +448,12 @@ pub fn go_escape(text: &str, out: &mut Vec<u8>) -> Option<usize> {
     Some(digits.end)
 }
 
+fn read_whole_file(path: &str) -> Result<String, String> {
+    quorate_base::text_file::read(path.as_ref(), FILE_MAX).map_err(|error| error.to_string())
+}
+
 fn read_file(path: &str) -> Result<Value, String> {
-    let mut text = quorate_base::text_file::read(path.as_ref(), FILE_MAX).map_err(|error| error.to_string())?;
+    let mut text = read_whole_file(path)?;
     if text.ends_with('\n') {
         text.truncate(text.len() - if text.ends_with("\r\n") { 2 } else { 1 });
     }

@@ -45,7 +45,12 @@ fn samples() -> Vec<Value> {
         json!({"name": "members", "condition": {"members": only_triggers(&json!({}))}}),
         json!({"name": "schedule", "condition": {"schedule": {"cron": "0 3 * * *", "timezone": "UTC"}}}),
     ];
-    modules.into_iter().chain(commands.map(|task| with(task, "command", json!(["true"])))).collect()
+    let templates = [
+        json!({"name": "file", "enabled": false,
+            "template": {"contents": "a\n", "destination": "/nowhere/a", "perms": "0640", "command": ["true"]}}),
+        json!({"name": "source", "enabled": false, "template": {"source": "port.tfvars", "destination": "/nowhere/b"}}),
+    ];
+    modules.into_iter().chain(commands.map(|task| with(task, "command", json!(["true"])))).chain(templates).collect()
 }
 
 /// Tasks that only Consul Enterprise can plan.
@@ -168,6 +173,13 @@ fn every_key_survives_a_deployment_and_a_restart() {
         for key in task_keys::all().iter().filter(|key| get(&task, key).is_some()) {
             if key == "variable_files" {
                 assert!(get(&stored, "task.variables.port").is_some(), "{stored}");
+            } else if let Some(key) = key.strip_prefix("template.") {
+                let (key, expected) = if key == "source" {
+                    ("contents", &json!("port = 44344\n"))
+                } else {
+                    (key, &task["template"][key])
+                };
+                assert_eq!(&stored["task"]["template"][0][key], expected, "{stored}");
             } else {
                 assert_eq!(get(&stored["task"], &key.replace('-', "_")), get(&task, key), "{key} in {stored}");
             }
@@ -201,6 +213,7 @@ fn a_definition_that_is_shown_as_hcl_reads_back_unchanged() {
     for text in texts {
         tasks.push(json!({"name": "t", "description": text, "command": ["echo", text, text],
             "condition": {"services": {"regexp": "", "cts_user_defined_meta": {"a.b/c": text, "for": text}}}}));
+        tasks.push(json!({"name": "t", "template": [{"contents": text, "destination": "/a"}, {"contents": "", "destination": "/b"}]}));
         let string = json!(text).to_string().replace("${", "$${").replace("%{", "%%{").replace("\\b", "");
         tasks.push(json!({"name": "t", "module": REMOTE_MODULE,
             "variables": {"list": format!("[\n{string}]"), "string": string, "template": "{{ env \"A\" }}"}}));

@@ -107,6 +107,55 @@ fn placement_respects_constraints_and_drains_across_failover() {
 }
 
 #[test]
+fn a_template_is_written_and_compared_only_on_its_member_which_checks_it_when_it_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
+    let template = json!({"contents": "rendered", "destination": file});
+    let block = format!("template {{ contents = \"rendered\" destination = {} }}", template["destination"]);
+    let site = &mut shared(&format!("task {{ name = \"lb\" {block} run_on {{ ids = [\"a3\"] }} }}"));
+    assert_eq!(ran(site, 0, "lb", 1), "a3");
+    let unbound = json!({"task": {"name": "other", "condition": {}, "template": [template]}});
+    let (status, response) = site[1].post("/v1/tasks", &unbound.to_string());
+    assert!(status == 400 && response.to_string().contains("run_on"), "{response}");
+
+    std::fs::write(&file, "edited").unwrap();
+    assert!(says(site, 0, &["task", "inspect", "lb"]).contains("-edited"));
+    site[2].stop();
+    eventually("a3 is no executor", || executors(site, 0).len() == 2);
+    assert!(says(site, 0, &["task", "inspect", "lb"]).contains("the files are not compared"));
+    site[2].start();
+    eventually("the file is repaired", || std::fs::read_to_string(&file).unwrap() == "rendered");
+}
+
+#[test]
+fn a_stored_template_is_blocked_when_the_cluster_stops_delegating() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
+    let mut site = Site::new(1, "calm", "5400ms", Vec::new());
+    let mut start = |executors: &str| {
+        site.shape.in_cluster = format!("executors = \"{executors}\"");
+        site.configure(0);
+        site[0].start();
+        site[0].wait_up();
+        site[0].wait_leading();
+        if executors == "members" {
+            let template = json!({"contents": "", "destination": file});
+            let task = json!({"name": "lb", "condition": {}, "template": [template], "run_on": {"ids": ["a1"]}});
+            assert_eq!(site[0].post("/v1/tasks?run=now", &json!({"task": task}).to_string()).0, 201);
+            site[0].stop();
+            std::fs::remove_file(&file).unwrap();
+        }
+    };
+    start("members");
+    start("leader");
+    eventually("the task is blocked with advice", || {
+        let reason = &site[0].json("/v1/cluster/tasks")["tasks"][0]["sync"]["reason"];
+        reason["name"] == "no-executor" && reason.to_string().contains("set executors")
+    });
+    assert!(!file.exists());
+}
+
+#[test]
 fn a_new_leader_counts_its_inherited_runs_against_its_capacity() {
     let names = ["one", "two", "three"];
     let started = tempfile::tempdir().unwrap();

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use test_support::{Consul, Running, client, free_port, until, wait_for};
+use test_support::{Consul, Running, Sandbox, client, free_port, until, wait_for};
 
 use crate::harness::{CtsAgent, CtsSandbox, conda, task};
 use crate::state::SERVICES;
@@ -142,6 +142,29 @@ fn vault_tokens_and_leases_stay_valid_only_while_in_use() {
     follows_consul(&consul, &agent);
     assert!(!vault.leases("agent").is_empty() && agent.interrupt().success());
     assert_eq!(vault.leases("agent"), [""; 0]);
+}
+
+#[test]
+fn a_file_gets_a_static_secret_and_never_a_dynamic_one() {
+    let (consul, vault) = (Consul::start_with(ACL, Some("root")), Vault::start());
+    vault.mount_consul(&consul);
+    vault.put("consul/roles/run", &json!({"consul_policies": ["global-management"]}));
+    vault.put("sys/mounts/secret", &json!({"type": "kv"}));
+    vault.put("secret/db", &json!({"password": "hunter2"}));
+    let sandbox = Sandbox::new();
+    let task = |name: &str, contents: Value| {
+        let block = format!("contents = {contents} destination = {} perms = \"0600\"", json!(sandbox.path(name)));
+        format!("task {{ name = \"{name}\" template {{ {block} }} policy {{ retries = 0 }} }}\n")
+    };
+    let tasks =
+        task("static", template("secret/db", "password")) + &task("dynamic", template("consul/creds/run", "token"));
+    let agent = sandbox.start(&(vault.block(&json!(vault.root), "") + &tasks));
+    agent.wait_leading();
+    assert_eq!(agent.event("static")["success"], true);
+    assert_eq!(fs::read_to_string(sandbox.path("static")).unwrap(), "hunter2");
+    let event = agent.event("dynamic").to_string();
+    assert!(event.contains("it would expire in the file") && !sandbox.path("dynamic").exists(), "{event}");
+    until("its lease is revoked", || vault.leases("run").is_empty());
 }
 
 /// Asserts that the watches use the latest token.

@@ -25,5 +25,6 @@ mod support;
 mod syslog;
 mod task_list;
 mod tasks;
+mod templates;
 mod time;
 mod tls;

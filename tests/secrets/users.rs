@@ -48,6 +48,27 @@ fn a_command_has_the_ids_of_its_user_and_no_others() {
 }
 
 #[test]
+fn a_template_is_written_with_the_permissions_of_its_user_and_keeps_its_owner() {
+    let sandbox = sandbox();
+    let kept = sandbox.file("users/kept", "old");
+    for path in [&sandbox.path("users"), &kept] {
+        std::os::unix::fs::chown(path, Some(65534), Some(1)).unwrap();
+    }
+    let task = |name: &str, destination: &str, more: &str| {
+        let template = format!("contents = \"new\" destination = \"{}\"", sandbox.path(destination).display());
+        format!("task {{ name = \"{name}\" template {{ {template} }} policy {{ retries = 0 }} {more} }}\n")
+    };
+    let as_user = format!("run_as = \"{USER}\"");
+    let tasks =
+        [task("own", "users/own", &as_user), task("denied", "denied", &as_user), task("root", "users/kept", "")];
+    let agent = sandbox.start(&tasks.concat());
+    agent.wait_leading();
+    assert_eq!(["own", "denied", "root"].map(|task| agent.event(task)["success"] == true), [true, false, true]);
+    let owner = |name: &str| sandbox.path(name).metadata().map(|it| (it.uid(), it.gid())).ok();
+    assert_eq!(["users/own", "denied", "users/kept"].map(owner), [Some((65534, 65534)), None, Some((65534, 1))]);
+}
+
+#[test]
 fn terraform_runs_as_the_task_user_who_gets_ownership_of_the_task_directory() {
     let sandbox = sandbox();
     sandbox.file(

@@ -62,7 +62,12 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
 /// Returns the differences between two revisions as a reader sees them, whoever asks: they end up in pipeline logs.
 pub(super) fn changes(handle: &Handle, from: Option<&Arc<TaskRevision>>, to: &TaskRevision) -> Vec<DefinitionChange> {
     let Some(from) = from else { return Vec::new() };
-    let [old, new] = [&from.spec, &to.spec].map(|spec| tasks::reader_object(handle, spec));
+    let [old, new] = [&from.spec, &to.spec].map(|spec| {
+        let mut object = tasks::reader_object(handle, spec);
+        // Each changed template is listed under its own name.
+        object["template"] = Value::Array(Vec::new());
+        object
+    });
     describe_changes(&to.changes_from(from), &old, &new)
 }
 

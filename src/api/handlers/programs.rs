@@ -43,6 +43,9 @@ async fn check_locally(handle: &Handle, ProgramQuery { task, argv }: &ProgramQue
 /// Adds warnings that list the live agents that may run a task and are missing its program.
 pub(super) async fn add_warnings(context: &LeaderContext<'_>, spec: &TaskSpec, warnings: &mut Vec<String>) {
     let (Work::Command { argv }, Some(service)) = (&spec.work, &context.handle.member_health) else { return };
+    if argv.is_empty() {
+        return;
+    }
     let (view, executors) = (&context.cluster.view, &context.tasks.executors);
     let may_run = |member: &&MemberView| {
         let is_executor = executors.iter().any(|it| it.id == member.id && spec.run.run_on.allows(&it.id, &it.labels));

@@ -39,7 +39,7 @@ fn visible_object(context: &LeaderContext<'_>, spec: &TaskSpec) -> Value {
     }
 }
 
-/// Returns a task's object without the values of its variables and the arguments of its command.
+/// Returns a task's object without its variables' values, its templates' texts and its command's arguments.
 pub(super) fn reader_object(handle: &Handle, spec: &TaskSpec) -> Value {
     let mut object = handle.task_objects.to_json(spec);
     hide_values(&mut object);

@@ -187,12 +187,17 @@ impl TaskSummary {
             enabled: task.enabled,
             condition: describe(&task.condition, task),
             runs: match &task.work {
-                Work::Command { argv } => match argv.split_first() {
-                    Some((program, arguments)) if has_secret_argument(arguments) => {
-                        format!("{program} (arguments hidden)")
-                    }
-                    _ => argv.join(" "),
-                },
+                Work::Command { argv } => {
+                    let command = argv.split_first().map(|(program, arguments)| {
+                        if has_secret_argument(arguments) {
+                            format!("{program} (arguments hidden)")
+                        } else {
+                            argv.join(" ")
+                        }
+                    });
+                    let writes = task.run.templates.iter().map(|template| format!("write {}", template.destination));
+                    writes.chain(command).collect::<Vec<_>>().join(", ")
+                }
                 Work::Terraform(work) => {
                     format!("module {}", quorate_core::definition::address::redact_credentials(&work.module))
                 }

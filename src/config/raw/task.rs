@@ -46,6 +46,7 @@ raw! {
         enabled: bool = "enabled",
         module: String = "module",
         command: Value = "command",
+        template: Repeated<RawTemplate> = "template",
         version: String = "version",
         providers: Vec<Spanned<String>> = "providers",
         condition: Repeated<Labeled> = "condition",
@@ -87,6 +88,14 @@ raw! {
         source_input: Repeated<Labeled> = "source_input",
         terraform_version: String = "terraform_version",
         terraform_cloud_workspace: Value = "terraform_cloud_workspace",
+    }
+    /// `template`
+    RawTemplate {
+        source: String = "source",
+        contents: String = "contents",
+        destination: String = "destination",
+        perms: Value = "perms",
+        command: Value = "command",
     }
     /// `target "<name>"`
     RawTarget { max_parallel: u16 = "max_parallel", min_interval: Duration = "min_interval", check: String = "check" }

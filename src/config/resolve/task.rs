@@ -9,7 +9,7 @@ use quorate_core::definition::spec::{
 };
 use quorate_terraform::template::looks_like_template;
 
-use super::{ConfigContext, buffer, condition, policy, run_options, service, work};
+use super::{ConfigContext, buffer, condition, policy, run_options, service, template, work};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::object_context::ObjectContext;
 use crate::raw::RawRoot;
@@ -122,6 +122,7 @@ pub(crate) fn resolve_task(
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
             inherited: inherited_defaults(task),
             has_written_buffer: task.buffer_period.is_some() && buffer == Some(Buffer::DEFAULT),
+            templates: template::templates(task, format, config_context, problems),
             ..run_options::task(task, &work, &condition, problems)
         },
         condition,
@@ -129,6 +130,7 @@ pub(crate) fn resolve_task(
     };
     policy::check_backoff(task, &spec, problems);
     run_options::check_incremental(task, &spec, problems);
+    template::check(task, &spec, problems);
     spec
 }
 

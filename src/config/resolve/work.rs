@@ -2,7 +2,7 @@
 
 use quorate_core::definition::spec::{TaskSpec, TerraformWork, Work};
 
-use super::{ConfigContext, TaskFormat, non_empty, shell, variables};
+use super::{ConfigContext, TaskFormat, non_empty, shell, template, variables};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawTask;
 use crate::read::{Spanned, closest_match};
@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::span::Span;
 use crate::tree::{Kind, Value};
 
-/// Resolves what a task runs. The task must have exactly one of `module` and `command`.
+/// Resolves what a task runs. A task has a `module`, or else a `command`, templates or both.
 pub(super) fn work(
     block: &Spanned<RawTask>,
     format: TaskFormat,
@@ -24,13 +24,21 @@ pub(super) fn work(
         problems.add(warning.help("write `module`"));
     }
     let module = non_empty(task.module.as_ref()).or(non_empty(task.source.as_ref())).or(task.module.as_ref());
+    let first_template = template::blocks(task).first();
+    if let Some((module, template)) = module.zip(first_template) {
+        let diagnostic = Diagnostic::error("a task with a `module` cannot have a `template`");
+        let diagnostic = diagnostic.at(&template.key, "a template here").at(&module.key, "a module here");
+        problems.add(diagnostic.help("split it into two tasks"));
+    }
+    let is_unreadable =
+        task.invalid_keys.iter().any(|key| matches!(*key, "module" | "command" | "source" | "template"));
     match (module, &task.command) {
         (Some(module), Some(command)) => {
             let diagnostic = Diagnostic::error("a task runs a `module` or a `command`, not both");
             let diagnostic = diagnostic.at(&command.key, "a command here").at(&module.key, "a module here");
             problems.add(diagnostic.help("split it into two tasks"));
         }
-        (None, None) if !task.invalid_keys.iter().any(|key| matches!(*key, "module" | "command" | "source")) => {
+        (None, None) if first_template.is_none() && !is_unreadable => {
             let diagnostic = Diagnostic::error("module for the task is required")
                 .at(&block.key, "neither `module` nor `command` here");
             problems.add(
@@ -39,9 +47,9 @@ pub(super) fn work(
         }
         _ => {}
     }
-    if let Some(command) = &task.command {
+    if task.command.is_some() || first_template.is_some() {
         warn_module_only_keys(task, problems);
-        return Work::Command { argv: argv(&command.value, config_context, problems) };
+        return Work::Command { argv: template::command(task, config_context, problems) };
     }
     let providers = task.providers.iter().flat_map(|list| &list.value);
     check_providers(providers.clone(), problems);

@@ -10,7 +10,7 @@ use crate::resolve::plain_variable;
 /// The keys that hold a map. Other objects are blocks.
 const MAPS: [&str; 4] = ["variables", "labels", "node_meta", "cts_user_defined_meta"];
 /// The keys for which an empty string is not the default.
-const REQUIRED: [&str; 2] = ["regexp", "path"];
+const REQUIRED: [&str; 3] = ["regexp", "path", "contents"];
 const HEREDOC_END: &str = "EOT";
 
 /// Returns the `task` block for the result of [`to_object`](super::to_object), without empty values.
@@ -21,9 +21,13 @@ pub fn to_hcl(mut task: Value) -> String {
     } else if task["buffer_period"]["enabled"] == false {
         task["buffer_period"] = serde_json::json!({"enabled": false});
     }
-    let [first, all, inputs] = ["condition", "conditions", "module_input"].map(|key| task[key].take());
+    let [first, all, inputs, templates] =
+        ["condition", "conditions", "module_input", "template"].map(|key| task[key].take());
     let conditions = all.as_array().map_or(std::slice::from_ref(&first), Vec::as_slice);
     let mut block = body(&task);
+    for template in templates.as_array().into_iter().flatten() {
+        block.blank().block("template", &[], body(template));
+    }
     for (name, by_label) in conditions.iter().map(|it| ("condition", it)).chain([("module_input", &inputs)]) {
         for (label, object) in fields(by_label) {
             block.blank().block(name, &[&label.replace('_', "-")], body(object));

@@ -2,11 +2,11 @@
 
 use quorate_core::definition::address::redact_credentials;
 use quorate_core::definition::consul_query::KvQuery;
-use quorate_core::definition::duration;
 use quorate_core::definition::spec::{
     Approval, Buffer, Condition, Drift, Guards, ModuleInput, Park, Retry, RetryLater, ReviewSettings, RunOptions,
     Services, TaskSpec, TerraformWork, Work,
 };
+use quorate_core::definition::{FileTemplate, duration};
 use quorate_terraform::sensitive::hide_variables;
 use serde_json::{Map, Value, json};
 
@@ -64,6 +64,7 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         skips_refresh,
         keeps_instances,
         per_service,
+        templates,
         has_written_buffer,
         inherited: _,
         env: _,
@@ -92,7 +93,10 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
     let parts = [
         json!({"name": name, "description": description, "enabled": enabled}),
         match work {
-            Work::Command { argv } => json!({"command": argv}),
+            Work::Command { argv } => json!({
+                "command": spec.has_own_command().then_some(argv),
+                "template": spec.has_templates().then(|| templates.iter().map(|it| template(it, argv)).collect::<Value>()),
+            }),
             Work::Terraform(TerraformWork { module, version, providers, variables }) => json!({
                 "module": module, "version": version, "providers": providers, "variables": variables,
                 "sensitive_variables": (!sensitive.is_empty()).then_some(sensitive),
@@ -124,6 +128,19 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         }),
     ];
     parts.into_iter().flat_map(without_nulls).collect()
+}
+
+/// Returns a `template` block. `argv` is the task's command.
+fn template(
+    FileTemplate { contents, destination, perms, has_command }: &FileTemplate,
+    argv: &[String],
+) -> Map<String, Value> {
+    without_nulls(json!({
+        "destination": destination,
+        "perms": perms.map(|mode| format!("{mode:04o}")),
+        "command": has_command.then_some(argv),
+        "contents": contents,
+    }))
 }
 
 /// Returns the retry settings in `policy` that differ from the defaults.

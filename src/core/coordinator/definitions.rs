@@ -165,7 +165,7 @@ pub(super) fn reload(
     reconciler.load_providers(machine);
     let unapplied = reconciler.reload(specs, module_scans, |task| state.tasks.view().may_keep_instances(task));
     let specs = registry.tasks();
-    if let Some(conflict) = registry.local_config().machine().provider_conflict(specs.iter().rev()) {
+    if let Some(conflict) = registry.local_config().machine().conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
     rollout::check_all(&specs)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::fingerprint::digest;
-use super::{Data, Instance};
+use super::{Data, Instance, TaskSpec};
 
 /// A query result, with precomputed hashes shared by all tasks that use the query.
 #[derive(Debug, Clone)]
@@ -37,6 +37,14 @@ impl QueryResult {
             Data::Kv(pairs) => digest(pairs),
         };
         Self { data, hashes, digest, failing: Vec::new() }
+    }
+
+    /// Returns a hash of the data that can trigger this task. For one with templates, that includes the catalog's tags.
+    pub(crate) fn digest_for(&self, spec: &TaskSpec) -> u64 {
+        match &*self.data {
+            Data::Catalog(tags) if spec.has_templates() => digest(tags),
+            _ => self.digest,
+        }
     }
 
     /// Returns the instances in `data`, each with its hashed name.

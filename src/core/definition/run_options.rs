@@ -10,7 +10,7 @@ use super::inherited::InheritedDefaults;
 use super::retry_later::RetryLater;
 use super::review::ReviewSettings;
 use super::run_on::RunOn;
-use crate::definition::Rollout;
+use crate::definition::{FileTemplate, Rollout};
 
 /// The placeholder for a redacted secret.
 pub const REDACTED: &str = "(sensitive value)";
@@ -87,6 +87,9 @@ pub struct RunOptions {
     /// instance queries then have `includes_failing`.
     #[serde(skip_serializing_if = "is_false")]
     pub per_service: bool,
+    /// The files that a run renders before it starts the command.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub templates: Vec<FileTemplate>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

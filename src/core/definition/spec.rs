@@ -410,7 +410,7 @@ pub struct Guards {
 pub enum Work {
     /// A command, executed without a shell. Receives its input as JSON on stdin and in the file at `QUORATE_INPUT`.
     Command {
-        /// The program and its arguments.
+        /// The program and its arguments. Empty for a task that only writes its templates.
         argv: Vec<String>,
     },
     /// A Terraform module.

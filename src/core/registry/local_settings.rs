@@ -9,8 +9,8 @@ use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::ProviderAddresses;
-use crate::definition::TaskSpec;
-use crate::definition::spec::Work;
+use crate::definition::spec::{Executors, Work};
+use crate::definition::{SharedDestination, TaskSpec};
 use crate::extensible::is_default;
 use crate::revision::{ModuleDefinition, ModuleSnapshot, RevisionContent};
 
@@ -37,11 +37,26 @@ impl LocalSettings {
         self.executor.as_ref().is_none_or(|(id, labels)| spec.run.run_on.allows(id, labels))
     }
 
+    /// Checks that a task's templates always go to the same machine. The error includes the advice.
+    pub(crate) fn check_placement(&self, spec: &TaskSpec) -> Result<(), String> {
+        if !self.is_clustered {
+            return Ok(());
+        }
+        let executors = if self.executor.is_some() { Executors::Members } else { Executors::Leader };
+        spec.check_template_placement(executors).map_err(|error| format!("{error}: {}", error.advice()))
+    }
+
+    /// Describes the first provider or file that only one of these tasks may use, and two do.
+    pub(crate) fn conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec> + Clone) -> Option<String> {
+        let shared_files = SharedDestination::find(tasks.clone(), self.is_clustered);
+        shared_files.first().map(ToString::to_string).or_else(|| self.provider_conflict(tasks))
+    }
+
     /// Describes the first `auto_commit` provider that two of these tasks share. The earlier task is treated as its
     /// owner.
     ///
     /// As in CTS, only one task may use such a provider, because a commit would include another task's partial changes.
-    pub(crate) fn provider_conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
+    fn provider_conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
         let mut owners = BTreeMap::new();
         for task in tasks {
             let Work::Terraform(work) = &task.work else { continue };

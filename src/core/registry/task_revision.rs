@@ -284,9 +284,10 @@ impl TaskRevision {
         self.module.as_ref().map(|module| module.id())
     }
 
-    /// Whether two revisions have the same module, providers and variables, or the same command.
+    /// Whether two revisions have the same module, providers and variables, or the same command and templates.
     pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
         self.id() == other.id()
+            && self.spec.run.templates == other.spec.run.templates
             && (self.id().is_some() || portable_spec(&self.spec).work == portable_spec(&other.spec).work)
     }
 
@@ -424,6 +425,11 @@ fn add_items(object: &Value, items: &mut FileHashes) {
     for (key, value) in object.as_object().into_iter().flatten() {
         match value {
             Value::Object(_) if FLATTENED_KEYS.contains(&key.as_str()) => add_items(value, items),
+            Value::Array(templates) if key == "templates" => {
+                let name =
+                    |template: &Value| format!("template {}", template["destination"].as_str().unwrap_or_default());
+                items.extend(templates.iter().map(|template| (name(template), Digest::of(template))));
+            }
             Value::Object(variables) if key == "variables" => {
                 items.extend(variables.iter().map(|(name, value)| (format!("variables.{name}"), Digest::of(value))));
             }

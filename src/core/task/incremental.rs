@@ -1,4 +1,5 @@
-//! Decides when a run may trust the record of its device, for tasks with `changes = true` or `refresh = false`.
+//! Decides when a run may trust the record of its device, for tasks with `changes = true`, `refresh = false` or a
+//! `template` block.
 //!
 //! Such a run only applies the difference, so it cannot repair a device that was reset or edited. All other runs of the
 //! task do, including one that takes the place of an overdue drift correction.
@@ -18,6 +19,16 @@ pub(super) fn adds_all(task_state: &TaskState) -> bool {
         || task_state.is_requested()
         || task_state.history.attempts().has_stale_run()
         || !has_applied_revision(task_state)
+}
+
+/// Whether the starting attempt runs the command of its `template` blocks even if no file differs.
+pub(super) fn forces_command(task_state: &TaskState) -> bool {
+    let Some(run) = &task_state.run else { return false };
+    task_state.definition.spec.run.templates.iter().any(|template| template.has_command)
+        && (run.attempt.number > 0
+            || !run.request.tickets.is_empty()
+            || task_state.history.attempts().has_run_since_success()
+            || !has_applied_revision(task_state))
 }
 
 /// Whether the starting attempt skips Terraform's refresh: a change triggered it, it directly follows a successful

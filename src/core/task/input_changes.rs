@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::output::Inputs;
 use crate::access::{Role, ScopedRoles};
-use crate::definition::spec::{TaskSpec, Work};
+use crate::definition::spec::{RunOptions, TaskSpec, Work};
 use crate::definition::{Data, Instance, Query};
 use crate::extensible::is_default;
 use crate::rollout::RolloutOrder;
@@ -465,9 +465,10 @@ fn definition_hashes(spec: &TaskSpec) -> [(&'static str, u32); 4] {
             work.variables.clear();
             ("module", hash(&work))
         }
+        Work::Command { argv } if spec.has_templates() => ("templates or command", hash(&(argv, &spec.run.templates))),
         Work::Command { argv } => ("command", hash(argv)),
     };
-    let run = ("options of its runs", hash(&spec.run));
+    let run = ("options of its runs", hash(&RunOptions { templates: Vec::new(), ..spec.run.clone() }));
     [work, ("condition", hash(&spec.condition)), ("module_input", hash(&spec.inputs)), run]
 }
 

@@ -96,6 +96,9 @@ obstacles! {
     Approval = "approval", stops NONE, waiver None, Delay, [Decision];
     /// No member can execute the run. The scheduler keeps retrying.
     NoExecutor = "no-executor", stops NONE, waiver None, Delay, [MayStall];
+    /// The task has templates, and is not bound to one member. This one does block runs, but clients read its name as the
+    /// kind above.
+    UnboundTemplates = "no-executor", stops REGULAR_RUNS, waiver None, OutOfSync, [NeedsChange, RefusesRuns, AlwaysShown];
     /// The task has a running process.
     Running = "running", stops NONE, waiver None, Delay, [];
     /// The last apply hit a state lock that does not belong to a lost run, or that could not be released.
@@ -195,7 +198,7 @@ impl ObstacleKind {
 
     /// Whether this obstacle also blocks the commands that other obstacles suggest.
     pub fn blocks_commands(self) -> bool {
-        self.row().stops == ALL || self == Self::ClusterVersion
+        self.row().stops == ALL || matches!(self, Self::ClusterVersion | Self::UnboundTemplates)
     }
 
     /// Whether `-override-guard` clears this obstacle by applying a loss.
@@ -220,7 +223,9 @@ impl ObstacleKind {
 
     /// Whether such an obstacle may last for hours. A request for a run that it blocks is rejected instead of queued.
     pub fn is_long_lived(self, needs_operator: bool) -> bool {
-        needs_operator || self.wait_kind() == WaitKind::Intentional || self == Self::ClusterVersion
+        needs_operator
+            || self.wait_kind() == WaitKind::Intentional
+            || matches!(self, Self::ClusterVersion | Self::UnboundTemplates)
     }
 
     /// Creates an obstacle that clears at `time`.

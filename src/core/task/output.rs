@@ -99,6 +99,8 @@ pub struct StartAttempt {
     pub instance_changes: Option<Arc<InstanceChanges>>,
     /// Whether Terraform plans from its state, without reading the resources.
     pub skips_refresh: bool,
+    /// Whether the command of the task's `template` blocks runs even if no file differs.
+    pub forces_command: bool,
     /// Whether the run stops if Consul denies its search for an existing Terraform state.
     pub stops_if_search_denied: bool,
     /// When the attempt counts as failed for the checks of its targets, unless it has finished. `None` for a one-off run.
@@ -468,6 +470,7 @@ mod tests {
             inputs: Inputs::default(),
             instance_changes: None,
             skips_refresh: false,
+            forces_command: false,
             stops_if_search_denied: false,
             skip_if_fingerprint: None,
             executor: None,

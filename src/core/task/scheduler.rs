@@ -64,7 +64,11 @@ pub(super) struct Scheduler {
 
 /// Returns the features that an agent must support to read and run this definition.
 pub fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
-    let features = [(spec.run.rollout.order_only, Feature::OrderOnly), (spec.run.per_service, Feature::PerService)];
+    let features = [
+        (spec.run.rollout.order_only, Feature::OrderOnly),
+        (spec.run.per_service, Feature::PerService),
+        (spec.has_templates(), Feature::Templates),
+    ];
     features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
 }
 
@@ -191,16 +195,16 @@ impl Scheduler {
         })
     }
 
-    /// Whether a one-off run needs an executor from the assigner. Applies do. So do plans of modules that may not run
-    /// on the leader, which may be missing the providers or network access to the devices.
+    /// Whether a one-off run needs an executor from the assigner. Applies do. So do plans of modules and templates that
+    /// may not run on the leader, which may be missing the providers, the files or network access to the devices.
     fn needs_executor(&self, one_off: &PendingOneOff) -> bool {
         let Some(assigner) = &self.assigner else { return false };
         if self.only_one_offs {
             return false;
         }
-        let is_module_plan =
-            one_off.kind == RunKind::Inspect && one_off.manual.is_none() && one_off.spec.module().is_some();
-        one_off.kind.applies() || is_module_plan && !assigner.may_run_locally(&one_off.spec.run.run_on)
+        let has_plan = one_off.spec.module().is_some() || one_off.spec.has_templates();
+        let is_plan = one_off.kind == RunKind::Inspect && one_off.manual.is_none() && has_plan;
+        one_off.kind.applies() || is_plan && !assigner.may_run_locally(&one_off.spec.run.run_on)
     }
 
     /// Starts a task's next attempt with the latest inputs: a one-off run, a retry, or a new run for its trigger.
@@ -249,6 +253,8 @@ impl Scheduler {
         // The fingerprint does not cover the lists. The entries of failed services are left to their retry.
         let may_skip = instance_changes.as_ref().is_none_or(|changes| changes.is_empty())
             || sources.order.service_failures(&spec.name).is_some();
+        // `-once` has no history. Its executor finds the notes of earlier attempts beside the files.
+        let forces_command = !self.only_one_offs && incremental::forces_command(task_state);
         Some(StartAttempt {
             task: spec.name.clone(),
             run_name: task_state.name().clone(),
@@ -265,6 +271,7 @@ impl Scheduler {
             inputs,
             instance_changes,
             skips_refresh: incremental::skips_refresh(task_state, epoch),
+            forces_command,
             stops_if_search_denied: false,
             suspect_targets_after: (!run.kind.is_one_off()).then(|| task_state.stall_limit_for_executor()),
             skip_if_fingerprint: skip::fingerprint(task_state, &sources.order, self.settings).filter(|_| may_skip),

@@ -350,7 +350,7 @@ impl Sources {
     pub(super) fn digest(&self, spec: &TaskSpec) -> u64 {
         let members = if spec.condition.watches_members() { self.members_digest } else { 0 };
         let queries = spec.condition.queries();
-        let results = queries.iter().filter_map(|query| self.result(spec, query)).map(|it| it.digest);
+        let results = queries.iter().filter_map(|query| self.result(spec, query)).map(|it| it.digest_for(spec));
         if spec.condition.has_multiple_blocks() {
             // A sum would not change when data moves from one block to another.
             digest(&results.chain([members]).collect::<Vec<_>>())

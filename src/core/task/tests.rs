@@ -20,6 +20,7 @@ mod schedule;
 mod shared_address;
 mod sharing;
 mod sync;
+mod templates;
 mod trials;
 mod trigger;
 mod version;

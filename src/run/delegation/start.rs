@@ -47,6 +47,8 @@ pub(super) struct StartRecord {
     changes: Option<Arc<InstanceChanges>>,
     #[serde(default, skip_serializing_if = "is_default")]
     skips_refresh: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    forces_command: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     stops_if_search_denied: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,6 +91,7 @@ impl StartRecord {
             exports: start.inputs.exports_outputs,
             changes: start.instance_changes.clone(),
             skips_refresh: start.skips_refresh,
+            forces_command: start.forces_command,
             stops_if_search_denied: start.stops_if_search_denied,
             suspect_targets_after: start.suspect_targets_after,
             skip_if_fingerprint: start.skip_if_fingerprint,
@@ -147,6 +150,7 @@ impl StartRecord {
             },
             instance_changes: self.changes,
             skips_refresh: self.skips_refresh,
+            forces_command: self.forces_command,
             stops_if_search_denied: self.stops_if_search_denied,
             suspect_targets_after: self.suspect_targets_after,
             skip_if_fingerprint: self.skip_if_fingerprint,

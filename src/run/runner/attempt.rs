@@ -22,7 +22,9 @@ use tracing::{debug, info};
 
 use super::attempt_error::AttemptError;
 use super::command::CommandRun;
+use super::files::{self, FilesRun};
 use super::fingerprint::InputHasher;
+use super::interruption::Interruption;
 use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
@@ -80,10 +82,8 @@ impl<'a> Attempt<'a> {
 
     /// Executes the attempt in the task directory, or in a temporary copy of it for a speculative plan.
     async fn attempt(&self) -> AttemptResult {
-        let Self { runner, start, counts_as_run, .. } = *self;
-        if let (Work::Command { argv }, false) = (&start.spec.work, counts_as_run) {
-            // An argument may be a secret, and previews end up in pipeline logs.
-            let text = format!("runs {}; a command has no plan to preview", argv.first().map_or("", String::as_str));
+        let Self { runner, start, .. } = *self;
+        if let Some(text) = self.preview_without_plan() {
             return AttemptResult {
                 result: Some(OneOffResult::Plan(Plan { changes_present: true, text })),
                 ..Outcome::Success.into()
@@ -102,19 +102,41 @@ impl<'a> Attempt<'a> {
         result
     }
 
-    /// Resolves the revision and secrets, and runs with them. Both are dropped when this function returns.
+    /// Returns what a one-off run shows in place of a plan, if it cannot make one.
+    fn preview_without_plan(&self) -> Option<String> {
+        let Self { runner, start, counts_as_run, .. } = *self;
+        let (Work::Command { argv }, false) = (&start.spec.work, counts_as_run) else { return None };
+        if !start.spec.has_templates() {
+            // An argument may be a secret, and previews end up in pipeline logs.
+            return Some(format!("runs {}; a command has no plan to preview", argv.first().map_or("", String::as_str)));
+        }
+        let is_elsewhere = runner.state.is_clustered && start.spec.only_executor() != Some(runner.me.as_str());
+        (is_elsewhere || start.kind != RunKind::Inspect)
+            .then(|| "the files are not compared, because the member that has them is not available".to_owned())
+    }
+
+    /// Runs the attempt while no other one on this agent writes the same files.
     async fn run_in_directory(&self, start: &StartAttempt) -> AttemptResult {
         let runner = self.runner;
         let interruption = &runner.processes.interruptions.for_run(start.run);
-        let _directory_lock = match start.spec.module() {
-            Some(_) => {
-                match interruption.run_interruptible(runner.terraform.directories.lock(&start.spec.working_dir)).await {
-                    Ok(lock) => Some(lock),
-                    Err(error) => return Outcome::from(error).into(),
-                }
+        let _directory_lock = if start.spec.module().is_some() || start.spec.has_templates() {
+            match interruption.run_interruptible(runner.terraform.directories.lock(&start.spec.working_dir)).await {
+                Ok(lock) => Some(lock),
+                Err(error) => return Outcome::from(error).into(),
             }
-            None => None,
+        } else {
+            None
         };
+        let mut result = self.run_with_secrets(start, interruption).await;
+        if start.spec.has_templates() && start.kind.applies() {
+            Box::pin(files::put_back(runner, start, &mut result.outcome)).await;
+        }
+        result
+    }
+
+    /// Resolves the revision and secrets, and runs with them. Both are dropped when this function returns.
+    async fn run_with_secrets(&self, start: &StartAttempt, interruption: &Interruption) -> AttemptResult {
+        let runner = self.runner;
         let pinned = match interruption.run_interruptible(runner.terraform.revisions.pin(start)).await.flatten() {
             Ok(pinned) => pinned,
             Err(failure @ AttemptError::Failed(_)) => return self.not_started(failure),
@@ -171,7 +193,7 @@ impl<'a> Attempt<'a> {
         let exit_code = run.exit_code.into_inner();
         AttemptResult {
             exit_code,
-            failed_services: run.failed_services.into_inner(),
+            failed_services: run.failed_services.into_inner().filter(|_| !has_stopped),
             has_init_failed: run.has_init_failed.into_inner(),
             // Each extra attempt would create credentials.
             has_failed_to_connect: run.has_failed_to_connect.into_inner() && !run.secrets.is_dynamic(),
@@ -213,6 +235,7 @@ impl<'a> Attempt<'a> {
         let matches = |base| [with_boot(base), base].into_iter().any(|it| attempt::matches_last_apply(start, it));
         if let Some(fingerprint) = known_fingerprint.filter(|fingerprint| matches(*fingerprint))
             && !self.must_read_data_sources(run).await
+            && Box::pin(files::are_current(run)).await
         {
             info!(task = task.as_str(), "skipping run: nothing has changed since the last apply or plan");
             return AttemptResult { fingerprint: with_boot(fingerprint), ..Outcome::Unchanged.into() };
@@ -301,7 +324,12 @@ impl<'a> Attempt<'a> {
         match &run.start.spec.work {
             Work::Command { argv } => {
                 let command = CommandRun { run, argv, environment };
-                Ok(PreparedWork::Command(command, Box::new(command.prepare().await?)))
+                if !run.start.spec.has_templates() {
+                    return Ok(PreparedWork::Command(command, Box::new(command.prepare().await?)));
+                }
+                let may_run_command = !argv.is_empty() && run.start.kind.applies();
+                let spawn = if may_run_command { Some(Box::new(command.prepare().await?)) } else { None };
+                Ok(PreparedWork::Files(FilesRun(command), spawn))
             }
             Work::Terraform(work) => {
                 let module = ModuleRun { run, work, environment, terraform, state, progress };
@@ -344,6 +372,7 @@ async fn report_to_target_checks(
 /// Work that is ready to start.
 enum PreparedWork<'a> {
     Command(CommandRun<'a>, Box<Spawn>),
+    Files(FilesRun<'a>, Option<Box<Spawn>>),
     Module(ModuleRun<'a>, Box<WorkingDir<'a>>),
 }
 
@@ -356,6 +385,10 @@ async fn execute(
     info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, causes, "{} task", kind.as_str());
     match work? {
         PreparedWork::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
+        PreparedWork::Files(files, _) if *kind == RunKind::Inspect => {
+            Box::pin(files.plan()).await.map(|plan| (Outcome::Success, Some(OneOffResult::Plan(plan))))
+        }
+        PreparedWork::Files(files, spawn) => Box::pin(files.execute(spawn)).await.map(|()| (Outcome::Success, None)),
         // A module run's future is large, and thousands of commands may run concurrently.
         PreparedWork::Module(module, workspace) => {
             let mut result = Box::pin(module.execute(&workspace)).await;

@@ -13,6 +13,7 @@ use nix::unistd::{self, Gid, Group, Uid};
 use quorate_core::definition::spec::RunAs;
 use quorate_guardian::User;
 use rustix::fs::{Mode, OFlags};
+use rustix::thread;
 
 /// Maximum number of entries in a task directory tree. A larger tree is assumed not to be a task directory.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -78,6 +79,21 @@ impl RunUser {
         };
         let groups = groups.into_iter().map(Gid::as_raw).collect();
         Ok(Self { user: User { uid: uid.as_raw(), gid: gid.as_raw(), groups }, name, home })
+    }
+
+    /// Calls `work` on a thread that has only this user's file permissions. Blocks until it returns.
+    pub(super) fn impersonate<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        let as_user = || {
+            let User { uid, gid, groups } = &self.user;
+            thread::set_thread_groups(&groups.iter().copied().map(thread::Gid::from_raw).collect::<Vec<_>>())?;
+            // The real IDs stay, so that the user cannot signal the agent.
+            thread::set_thread_res_gid(None, thread::Gid::from_raw(*gid), None)?;
+            thread::set_thread_res_uid(None, thread::Uid::from_raw(*uid), None)?;
+            Ok(work())
+        };
+        std::thread::scope(|scope| {
+            std::thread::Builder::new().spawn_scoped(scope, as_user)?.join().expect("a panic ends the process")
+        })
     }
 
     /// Changes the owner of a task directory and of everything that the agent wrote there. If the agent owns the parent

@@ -19,6 +19,7 @@ use quorate_guardian::{LaunchOptions, ResourceLimits, run_env};
 use quorate_source::vault::Lease;
 use quorate_terraform::literal;
 use quorate_terraform::template::RunTemplates;
+use quorate_terraform::template::files::{FileInputs, RenderedFiles};
 
 use super::attempt_error::{AttemptError, blocking};
 use super::inherited_secrets::{self, SecretVariables};
@@ -37,6 +38,8 @@ pub(super) struct RunSecrets {
     pub(super) spec: TaskSpec,
     /// The environment variables to set.
     pub(super) env_vars: BTreeMap<String, String>,
+    /// The task's rendered templates.
+    pub(super) files: RenderedFiles,
     /// Redacts all of these secrets, but no guesses. For outputs and plans, which must be the same on every agent.
     pub(super) data_mask: Mask,
     /// Also redacts what looks like a secret in the run's environment, once that is final.
@@ -56,6 +59,7 @@ impl RunSecrets {
             settings,
             spec,
             env_vars,
+            files: RenderedFiles::default(),
             data_mask: Mask::default(),
             log_mask: OnceLock::new(),
             secret_variables: SecretVariables::default(),
@@ -275,7 +279,16 @@ impl Environment {
         resolved.quote(&variables);
         let mut spec = TaskSpec::clone(&start.spec);
         spec.run.sensitive.extend(variables);
+        let mut files = RenderedFiles::default();
+        if spec.has_templates() {
+            let inputs = FileInputs { spec: start.spec.clone(), responses: start.inputs.data.clone() };
+            files = interruption
+                .run_interruptible(self.resolver.render_files(inputs))
+                .await?
+                .map_err(AttemptError::failed)?;
+        }
         let mut secrets = rendered.secrets;
+        secrets.append(&mut files.secrets);
         if let Work::Terraform(work) = &mut spec.work {
             work.variables = resolved.variables;
             secrets.extend(credential_patterns(&work.module, |_| true));
@@ -294,6 +307,7 @@ impl Environment {
             data_mask,
             secret_variables: self.secret_variables.clone(),
             account,
+            files,
             comparable,
             leases,
             ..RunSecrets::new(resolved.settings, spec, resolved.run_env)
@@ -343,12 +357,13 @@ impl Environment {
             settings,
             variables,
             run_env: self.env_of(spec).set,
+            vault_reads: Vec::new(),
         }
     }
 }
 
 /// Returns the user that a task runs as, or `None` for the agent's user.
-async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, AttemptError> {
+pub(super) async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, AttemptError> {
     let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
     // A user lookup may wait for a directory service, so use a blocking thread.
     let lookup = runtime::spawn_blocking(move || RunUser::find(&run_as)).await;

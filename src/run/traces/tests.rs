@@ -34,6 +34,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> StartAt
         trigger_times: asked,
         instance_changes: None,
         skips_refresh: false,
+        forces_command: false,
         stops_if_search_denied: false,
         tickets: Vec::new(),
     }

@@ -1,16 +1,18 @@
 //! Renders a template from the values fetched so far, or reports which value it needs next.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use serde_json::{Value, json};
+use quorate_core::definition::spec::REDACTED;
+use serde_json::{Value as Json, json};
 
-use super::functions::{self, is_truthy};
+use super::budget::{Budget, STEP_COST};
+use super::file_functions::{self, Patterns};
+use super::inputs::TemplateInputs;
 use super::parse::{Arm, Call, Command, Node, Operand, Pipeline, Term};
-use super::{Lookup, TEXT_MAX, WriteData};
-
-/// The work budget per template, in bytes processed. Each step costs [`STEP_COST`] bytes, so every loop terminates.
-const WORK_MAX: usize = 32 << 20;
-const STEP_COST: usize = 256;
+use super::tracked::{MissingValue, TrackedValue};
+use super::value::{Text, Value};
+use super::{Dialect, Lookup, WriteData};
 
 /// A rendered template.
 #[derive(Default)]
@@ -24,7 +26,7 @@ pub(super) struct Output {
 pub(super) enum EvalError {
     /// This value must be fetched first.
     NeedsLookup(Lookup),
-    /// Evaluation failed. The message never contains a value.
+    /// Evaluation failed. The message never contains a secret.
     Failed(String),
     /// An environment variable or a Consul key does not exist.
     Missing(String),
@@ -36,104 +38,6 @@ impl From<String> for EvalError {
     }
 }
 
-/// Evaluates a template.
-pub(super) fn evaluate(
-    nodes: &[Node],
-    env: &BTreeMap<String, String>,
-    fetched: &BTreeMap<Lookup, Value>,
-) -> Result<Output, EvalError> {
-    let dot = TrackedValue { missing: Some(MissingValue::Dot), ..TrackedValue::default() };
-    let variables = vec![("$", dot.clone())];
-    let mut evaluator = Evaluator { env, fetched, variables, work: 0, output: Output::default() };
-    evaluator.nodes(nodes, &dot)?;
-    Ok(evaluator.output)
-}
-
-/// A value and its provenance.
-#[derive(Clone, Default)]
-struct TrackedValue {
-    value: Value,
-    is_secret: bool,
-    /// The secrets that the value was derived from.
-    derived_from: Vec<String>,
-    /// The Vault path of the value's secret, and the field path within it, for error messages.
-    secret_path: Option<String>,
-    field_path: String,
-    /// What is missing, if anything. A condition treats a missing value as false, and only using it is an error.
-    missing: Option<MissingValue>,
-}
-
-#[derive(Clone)]
-enum MissingValue {
-    Variable(String),
-    Key(String),
-    Field,
-    /// The template uses `.` outside of a `with` or `range` block, where it has no value.
-    Dot,
-}
-
-impl TrackedValue {
-    fn plain(value: impl Into<Value>) -> Self {
-        Self { value: value.into(), ..Self::default() }
-    }
-
-    fn sensitive(value: impl Into<Value>) -> Self {
-        Self { is_secret: true, ..Self::plain(value) }
-    }
-
-    fn absent(missing: MissingValue) -> Self {
-        Self { missing: Some(missing), ..Self::plain("") }
-    }
-
-    /// Returns a nested value. `segment` identifies it in error messages.
-    fn child(&self, value: Option<&Value>, segment: &str) -> Self {
-        let value = value.cloned().unwrap_or_default();
-        let missing = if let Some(MissingValue::Dot) = self.missing {
-            Some(MissingValue::Dot)
-        } else {
-            value.is_null().then_some(MissingValue::Field)
-        };
-        let field_path = format!("{}.{segment}", self.field_path);
-        Self {
-            value,
-            is_secret: self.is_secret,
-            derived_from: Vec::new(),
-            secret_path: self.secret_path.clone(),
-            field_path,
-            missing,
-        }
-    }
-
-    fn size(&self) -> usize {
-        fn size(value: &Value) -> usize {
-            size_of::<Value>()
-                + match value {
-                    Value::String(text) => text.len(),
-                    Value::Array(items) => items.iter().map(size).sum(),
-                    Value::Object(entries) => entries.iter().map(|(key, value)| key.len() + size(value)).sum(),
-                    Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-                }
-        }
-        size(&self.value)
-            + self.field_path.len()
-            + self.derived_from.iter().map(|text| text.len() + STEP_COST).sum::<usize>()
-    }
-
-    fn describe_origin(&self) -> String {
-        self.secret_path.as_ref().map_or_else(|| "the value".to_owned(), |path| format!("secret {path:?}"))
-    }
-
-    fn text(&self) -> Result<String, String> {
-        functions::text(&self.value).ok_or_else(|| {
-            let field_path =
-                if self.field_path.is_empty() { String::new() } else { format!(": `{}`", self.field_path) };
-            let is_versioned = self.secret_path.is_some() && self.value.get("data").is_some();
-            let hint = if is_versioned { "; a KV version 2 secret has its values in `.Data.data`" } else { "" };
-            format!("{}{field_path} is not a string{hint}", self.describe_origin())
-        })
-    }
-}
-
 /// How evaluation of a node list finished.
 #[derive(PartialEq, Eq)]
 enum Flow {
@@ -142,17 +46,60 @@ enum Flow {
     Continue,
 }
 
-struct Evaluator<'a> {
+/// Evaluates one setting's template, or the templates of one task's files.
+pub(super) struct Evaluator<'a> {
     env: &'a BTreeMap<String, String>,
-    fetched: &'a BTreeMap<Lookup, Value>,
+    fetched: &'a BTreeMap<Lookup, Json>,
+    /// What only the template of a file has.
+    file: Option<(&'a TemplateInputs<'a>, Patterns)>,
+    /// The result of each query for a list of services or keys, by its function and arguments.
+    lists: BTreeMap<(&'static str, Vec<String>), TrackedValue<'a>>,
+    budget: Budget,
     /// The variables in scope, innermost last.
-    variables: Vec<(&'a str, TrackedValue)>,
-    work: usize,
+    variables: Vec<(&'a str, TrackedValue<'a>)>,
     output: Output,
+    /// The position of the latest expression in the template's text, in bytes.
+    offset: usize,
 }
 
 impl<'a> Evaluator<'a> {
-    fn nodes(&mut self, nodes: &'a [Node], dot: &TrackedValue) -> Result<Flow, EvalError> {
+    pub(super) fn for_setting(env: &'a BTreeMap<String, String>, fetched: &'a BTreeMap<Lookup, Json>) -> Self {
+        let budget = Budget::for_setting();
+        Self {
+            env,
+            fetched,
+            file: None,
+            lists: BTreeMap::new(),
+            budget,
+            variables: Vec::new(),
+            output: Output::default(),
+            offset: 0,
+        }
+    }
+
+    /// Changes the evaluator to the language and limits of files.
+    pub(super) fn with_inputs(self, inputs: &'a TemplateInputs<'a>, patterns: Patterns, budget: Budget) -> Self {
+        Self { file: Some((inputs, patterns)), budget, ..self }
+    }
+
+    pub(super) fn evaluate(&mut self, nodes: &'a [Node]) -> Result<Output, EvalError> {
+        let dot = TrackedValue { missing: Some(MissingValue::Dot), ..TrackedValue::default() };
+        self.variables = vec![("$", dot.clone())];
+        self.offset = 0;
+        self.nodes(nodes, &dot)?;
+        Ok(std::mem::take(&mut self.output))
+    }
+
+    /// Returns where in its text the latest evaluation stopped.
+    pub(super) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    fn dialect(&self) -> Dialect {
+        if self.file.is_some() { Dialect::File } else { Dialect::Setting }
+    }
+
+    fn nodes(&mut self, nodes: &'a [Node], dot: &TrackedValue<'a>) -> Result<Flow, EvalError> {
         for node in nodes {
             let scope_len = self.variables.len();
             let flow = match node {
@@ -177,38 +124,40 @@ impl<'a> Evaluator<'a> {
         Ok(Flow::End)
     }
 
-    fn action(&mut self, pipeline: &'a Pipeline, dot: &TrackedValue) -> Result<(), EvalError> {
+    fn action(&mut self, pipeline: &'a Pipeline, dot: &TrackedValue<'a>) -> Result<(), EvalError> {
         let item = self.pipeline(pipeline, dot)?;
         if !pipeline.variables.is_empty() {
             self.assign(pipeline, &[&item]);
             return Ok(());
         }
-        Self::check_present(&item)?;
         let text = item.text()?;
         self.write(&text)?;
-        let secrets = item.is_secret.then_some(text).into_iter().chain(item.derived_from);
-        self.output.secrets.extend(secrets.filter(|text| !text.is_empty()));
+        for secret in item.is_secret.then_some(&text).into_iter().chain(item.sources()).filter(|it| !it.is_empty()) {
+            self.budget.keep(2 * size_of::<String>() + secret.len())?;
+            self.output.secrets.push((**secret).to_owned());
+        }
         Ok(())
     }
 
     fn write(&mut self, text: &str) -> Result<(), String> {
-        self.output.text.push_str(text);
-        if self.output.text.len() > TEXT_MAX {
-            return Err(format!("the rendered text is longer than {} KiB", TEXT_MAX >> 10));
+        let max = self.dialect().text_max();
+        if self.output.text.len() + text.len() > max {
+            return Err(format!("the rendered text is longer than {} MiB", max >> 20));
         }
-        self.consume_budget(0)
+        self.output.text.push_str(text);
+        self.budget.keep(text.len())
     }
 
-    fn consume_budget(&mut self, bytes: usize) -> Result<(), String> {
-        self.work += STEP_COST + bytes + self.variables.len();
-        if self.work > WORK_MAX { Err("the template takes too many steps".to_owned()) } else { Ok(()) }
-    }
-
-    fn conditional(&mut self, arms: &'a [Arm], else_branch: &'a [Node], dot: &TrackedValue) -> Result<Flow, EvalError> {
+    fn conditional(
+        &mut self,
+        arms: &'a [Arm],
+        else_branch: &'a [Node],
+        dot: &TrackedValue<'a>,
+    ) -> Result<Flow, EvalError> {
         for arm in arms {
             let item = self.pipeline(&arm.condition, dot)?;
             self.assign(&arm.condition, &[&item]);
-            if is_truthy(&item.value) {
+            if item.value.is_truthy() {
                 return self.nodes(&arm.nodes, if arm.sets_dot { &item } else { dot });
             }
         }
@@ -220,25 +169,17 @@ impl<'a> Evaluator<'a> {
         source: &'a Pipeline,
         body: &'a [Node],
         else_branch: &'a [Node],
-        dot: &TrackedValue,
+        dot: &TrackedValue<'a>,
     ) -> Result<Flow, EvalError> {
         let collection = self.pipeline(source, dot)?;
-        let entries: Box<dyn Iterator<Item = (Value, Value)>> = match collection.value.clone() {
-            Value::Null => Box::new(std::iter::empty()),
-            Value::Array(items) => Box::new((0_u64..).map(Value::from).zip(items)),
-            Value::Object(entries) => {
-                Box::new(BTreeMap::from_iter(entries).into_iter().map(|(key, value)| (key.into(), value)))
-            }
-            Value::Number(count) => Box::new((0..count.as_u64().unwrap_or(0)).map(|i| (i.into(), i.into()))),
-            Value::Bool(_) | Value::String(_) => return Err("`range` needs a list or a map".to_owned().into()),
-        };
-        if !is_truthy(&collection.value) {
+        let entries = collection.value.entries().ok_or_else(|| "`range` needs a list or a map".to_owned())?;
+        if !collection.value.is_truthy() {
             return self.nodes(else_branch, dot);
         }
         let scope_len = self.variables.len();
         for (key, value) in entries {
-            let item = collection.child(Some(&value), "*");
-            self.consume_budget(item.size())?;
+            let item = collection.child(value, "*");
+            self.budget.spend(key.len().unwrap_or(0) + item.field_path.len())?;
             self.assign(source, &[&TrackedValue::plain(key), &item]);
             let flow = self.nodes(body, &item)?;
             self.variables.truncate(scope_len);
@@ -250,7 +191,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Assigns the items to the pipeline's variables, pairing them from the end.
-    fn assign(&mut self, pipeline: &'a Pipeline, items: &[&TrackedValue]) {
+    fn assign(&mut self, pipeline: &'a Pipeline, items: &[&TrackedValue<'a>]) {
         for (name, item) in pipeline.variables.iter().rev().zip(items.iter().rev()) {
             match self.variables.iter_mut().rfind(|(bound_name, _)| bound_name == name).filter(|_| !pipeline.declares) {
                 Some((_, bound_value)) => bound_value.clone_from(item),
@@ -259,7 +200,8 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    fn pipeline(&mut self, pipeline: &Pipeline, dot: &TrackedValue) -> Result<TrackedValue, EvalError> {
+    fn pipeline(&mut self, pipeline: &'a Pipeline, dot: &TrackedValue<'a>) -> Result<TrackedValue<'a>, EvalError> {
+        self.offset = pipeline.offset;
         let mut item = match &pipeline.first {
             Command::Call(call) => self.call(call, None, dot)?,
             Command::Operand(operand) => self.operand(operand, dot)?,
@@ -270,137 +212,180 @@ impl<'a> Evaluator<'a> {
         Ok(item)
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &TrackedValue) -> Result<TrackedValue, EvalError> {
+    fn operand(&mut self, operand: &'a Operand, dot: &TrackedValue<'a>) -> Result<TrackedValue<'a>, EvalError> {
         let mut item = match &operand.term {
             Term::Dot => dot.clone(),
-            Term::Literal(value) => TrackedValue::plain(value.clone()),
+            Term::Literal(Json::String(text)) => TrackedValue::plain(text.as_str()),
+            Term::Literal(Json::Number(number)) if number.is_f64() && self.file.is_some() => {
+                TrackedValue::plain(Value::float(number))
+            }
+            Term::Literal(other) => TrackedValue::plain(Value::from_json(other, Value::exact)),
             Term::Group(pipeline) => self.pipeline(pipeline, dot)?,
             Term::Variable(name) => {
                 let binding = self.variables.iter().rfind(|(bound_name, _)| bound_name == name);
                 binding.ok_or_else(|| format!("the variable {name} is not defined"))?.1.clone()
             }
         };
-        self.consume_budget(item.size())?;
+        self.budget.spend(self.variables.len())?;
         for name in &operand.fields {
-            item = item.child(item.value.get(name), name);
-            self.consume_budget(item.size())?;
+            if self.file.is_some() && matches!(item.missing, Some(MissingValue::Dot)) {
+                return Err(format!("`.{name}` is outside of `range` and `with`").into());
+            }
+            item = self.child(&item, item.value.get(name), name)?;
         }
         Ok(item)
     }
 
+    /// Returns a field or an element. `value` is `None` if the parent cannot have it, which only a setting tolerates.
+    fn child(
+        &mut self,
+        parent: &TrackedValue<'a>,
+        value: Option<Value<'a>>,
+        name: &str,
+    ) -> Result<TrackedValue<'a>, String> {
+        if value.is_none() && self.file.is_some() {
+            return Err(parent.value.unsupported_field(name));
+        }
+        let item = parent.child(value.unwrap_or_default(), name);
+        self.budget.spend(item.field_path.len()).map(|()| item)
+    }
+
     fn call(
         &mut self,
-        call: &Call,
-        piped: Option<TrackedValue>,
-        dot: &TrackedValue,
-    ) -> Result<TrackedValue, EvalError> {
+        call: &'a Call,
+        piped: Option<TrackedValue<'a>>,
+        dot: &TrackedValue<'a>,
+    ) -> Result<TrackedValue<'a>, EvalError> {
         let name = call.function.name;
         let mut arguments = Vec::new();
         for operand in &call.arguments {
             let item = self.operand(operand, dot)?;
-            if name == if is_truthy(&item.value) { "or" } else { "and" } {
+            if name == if item.value.is_truthy() { "or" } else { "and" } {
                 return Ok(item);
             }
             arguments.push(item);
         }
         arguments.extend(piped);
         let item = match name {
-            "and" | "or" => arguments.pop().unwrap_or_default(),
-            "index" => self.index(arguments)?,
-            _ if call.function.is_lookup() => self.read(name, arguments)?,
-            _ => Self::compute(call, arguments)?,
+            "and" | "or" => return Ok(arguments.pop().unwrap_or_default()),
+            "index" => return self.index(arguments),
+            "service" | "services" | "ls" | "tree" => return self.list(call, arguments),
+            _ if call.function.is_lookup() => self.read(call, arguments)?,
+            _ => self.compute(call, &arguments)?,
         };
-        self.consume_budget(item.size())?;
+        Ok(TrackedValue { reservation: Some(Rc::new(self.budget.reserve(item.size())?)), ..item })
+    }
+
+    /// Queries the inputs for a list. A loop that repeats the query shares the result.
+    fn list(&mut self, call: &Call, arguments: Vec<TrackedValue<'a>>) -> Result<TrackedValue<'a>, EvalError> {
+        let texts = arguments.iter().map(|item| item.text().map(|text| text.to_string()));
+        let query = (call.function.name, texts.collect::<Result<Vec<_>, _>>()?);
+        let query_size = query.1.iter().map(|text| STEP_COST + text.len()).sum::<usize>();
+        if let Some(item) = self.lists.get(&query).cloned() {
+            self.budget.spend(query_size)?;
+            return Ok(item);
+        }
+        let item = self.read(call, arguments)?;
+        self.budget.keep(query_size + item.size())?;
+        self.lists.insert(query, item.clone());
         Ok(item)
     }
 
-    fn index(&mut self, arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
+    fn index(&mut self, arguments: Vec<TrackedValue<'a>>) -> Result<TrackedValue<'a>, EvalError> {
         let mut arguments = arguments.into_iter();
         let mut item = arguments.next().unwrap_or_default();
         for key in arguments {
-            Self::check_present(&key)?;
             let segment = key.text()?;
             let element = match &item.value {
-                Value::Array(items) => segment.parse().ok().and_then(|i: usize| items.get(i)),
+                Value::List(items) => {
+                    Some(segment.parse().ok().and_then(|i: usize| items.get(i).cloned()).unwrap_or_default())
+                }
                 other => other.get(&segment),
             };
-            item = item.child(element, if key.is_secret { "*" } else { &segment });
-            self.consume_budget(item.size())?;
+            item = self.child(&item, element, if key.is_secret { "*" } else { &segment })?;
         }
         Ok(item)
     }
 
-    fn compute(call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
-        let values: Vec<&Value> = arguments.iter().map(|item| &item.value).collect();
-        if call.function.inspects_only() {
-            return Ok(TrackedValue::plain(call.function.apply(&values)?));
+    fn compute(&mut self, call: &Call, arguments: &[TrackedValue<'a>]) -> Result<TrackedValue<'a>, EvalError> {
+        let function = call.function;
+        if !function.inspects_only() {
+            arguments.iter().try_for_each(TrackedValue::check_present)?;
         }
-        arguments.iter().try_for_each(Self::check_present)?;
-        let mut result = TrackedValue::plain(call.function.apply(&values)?);
+        let values: Vec<&Value<'a>> = arguments.iter().map(|item| &item.value).collect();
+        if !matches!(function.name, "len" | "not") {
+            self.budget.spend(values.iter().map(|value| value.size() + value.len().unwrap_or(0)).sum())?;
+        }
+        let mut result = TrackedValue::plain(match &mut self.file {
+            Some((_, patterns)) => file_functions::apply(function, &values, patterns, &mut self.budget)?,
+            None => function.apply(&values, Dialect::Setting)?,
+        });
         // Each part of a concatenated string may appear on its own, so redact the parts too.
-        let concatenates = call.function.name.starts_with("print");
-        for item in arguments.into_iter().filter(|item| item.is_secret) {
+        let concatenates = function.name.starts_with("print") || function.name.ends_with("eplaceAll");
+        let mut sources = Vec::new();
+        for item in arguments.iter().filter(|item| item.is_secret && !function.inspects_only()) {
             result.is_secret = true;
-            result.derived_from.extend(item.text().ok().filter(|_| concatenates));
-            result.derived_from.extend(item.derived_from);
+            sources.extend(item.value.text().filter(|_| concatenates));
+            sources.extend_from_slice(item.sources());
         }
+        result.derived_from = (!sources.is_empty()).then(|| sources.into());
         Ok(result)
     }
 
-    /// Calls a function that reads an external value.
-    fn read(&mut self, name: &str, mut arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
+    /// Calls a function that reads an external value, or the task's inputs.
+    fn read(&mut self, call: &Call, mut arguments: Vec<TrackedValue<'a>>) -> Result<TrackedValue<'a>, EvalError> {
+        let name = call.function.name;
         let default = if name.ends_with("OrDefault") { arguments.pop() } else { None };
-        arguments.iter().try_for_each(Self::check_present)?;
-        let mut texts = arguments.iter().map(TrackedValue::text).collect::<Result<Vec<_>, _>>()?.into_iter();
-        let target = texts.next().unwrap_or_default();
+        let texts = arguments.iter().map(TrackedValue::text).collect::<Result<Vec<_>, _>>()?;
+        self.budget.spend(texts.iter().map(|text| text.len()).sum())?;
+        let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
+        let target = texts.first().copied().unwrap_or_default().to_owned();
+        let hides_arguments = self.file.is_some() && arguments.iter().any(|item| item.is_secret);
+        let shown_target = || if hides_arguments { Text::Borrowed(REDACTED) } else { target.clone().into() };
         let values = self.fetched;
         let require = |lookup: Lookup| values.get(&lookup).ok_or(EvalError::NeedsLookup(lookup));
-        Ok(match name {
-            "env" | "envOrDefault" => match self.env.get(&target) {
-                Some(value) => TrackedValue::sensitive(value.as_str()),
-                None => default.unwrap_or_else(|| TrackedValue::absent(MissingValue::Variable(target))),
-            },
-            "file" => TrackedValue::sensitive(require(Lookup::File(target))?.clone()),
-            "secret" => {
+        let fetched_text = |lookup| require(lookup).map(|json| json.as_str().map_or_default(Value::from));
+        let value = match (name, &self.file) {
+            ("env" | "envOrDefault", _) => {
+                return Ok(match self.env.get(&target) {
+                    Some(value) => TrackedValue::sensitive(value.as_str()),
+                    None => default.unwrap_or_else(|| TrackedValue::absent(MissingValue::Variable(shown_target()))),
+                });
+            }
+            ("file", _) => return Ok(TrackedValue::sensitive(fetched_text(Lookup::File(target))?)),
+            ("secret", _) => {
                 let path = target.clone();
-                let lookup =
-                    if texts.len() == 0 { Lookup::Secret(path) } else { Lookup::SecretWrite(path, pairs(texts)?) };
-                TrackedValue { secret_path: Some(target), ..TrackedValue::sensitive(go_secret(require(lookup)?)) }
+                let lookup = if texts.len() == 1 {
+                    Lookup::Secret(path)
+                } else {
+                    Lookup::SecretWrite(path, pairs(&texts[1..])?)
+                };
+                let secret = Value::from_json(&go_secret(require(lookup)?), Value::exact);
+                return Ok(TrackedValue { secret_path: Some(shown_target()), ..TrackedValue::sensitive(secret) });
             }
-            _ => {
-                let value = if target.is_empty() { None } else { require(Lookup::Key(target.clone()))?.as_str() };
-                match (value, default) {
-                    _ if name == "keyExists" => TrackedValue::plain(value.is_some()),
-                    (None | Some(""), Some(default)) => default,
-                    (Some(value), _) => TrackedValue::plain(value),
-                    (None, None) => TrackedValue::absent(MissingValue::Key(target)),
+            (_, Some((inputs, _))) => inputs.query(name, &texts).map_err(|error| {
+                if hides_arguments {
+                    format!("no block selects what `{name}` asks for. Its argument is a secret, so it is not shown")
+                } else {
+                    error
                 }
-            }
+            })?,
+            (_, None) if target.is_empty() => Value::Null,
+            (_, None) => fetched_text(Lookup::Key(target.clone()))?,
+        };
+        Ok(match (value, default) {
+            (value, _) if name == "keyExists" => TrackedValue::plain(value.as_str().is_some()),
+            (value, Some(default)) if !value.is_truthy() => default,
+            (Value::Null, _) => TrackedValue::absent(MissingValue::Key(shown_target())),
+            (value, _) => TrackedValue::plain(value),
         })
-    }
-
-    /// Checks that a value exists. Go would print nothing or `<no value>`, and Terraform would apply that.
-    fn check_present(item: &TrackedValue) -> Result<(), EvalError> {
-        match &item.missing {
-            Some(MissingValue::Variable(name)) => Err(EvalError::Missing(format!(
-                "the agent's environment has no variable {name}: set it, or use `envOrDefault` if it is optional"
-            ))),
-            Some(MissingValue::Key(path)) => Err(EvalError::Missing(format!(
-                "there is no key {path:?} in Consul: set it, or use `keyOrDefault` if it is optional"
-            ))),
-            Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path).into()),
-            Some(MissingValue::Dot) => {
-                Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path).into())
-            }
-            None => Ok(()),
-        }
     }
 }
 
 /// Parses the `key=value` arguments that follow the path in a `secret` call.
-fn pairs(arguments: impl Iterator<Item = String>) -> Result<Box<WriteData>, String> {
-    let pair = |text: String| text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
-    let pairs = arguments.filter(|text| !text.is_empty()).map(pair).collect::<Option<_>>();
+fn pairs(arguments: &[&str]) -> Result<Box<WriteData>, String> {
+    let pair = |text: &&str| text.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
+    let pairs = arguments.iter().filter(|text| !text.is_empty()).map(pair).collect::<Option<_>>();
     pairs
         .map(WriteData)
         .map(Box::new)
@@ -408,7 +393,7 @@ fn pairs(arguments: impl Iterator<Item = String>) -> Result<Box<WriteData>, Stri
 }
 
 /// Converts a Vault response to the field names of Vault's Go client.
-fn go_secret(response: &Value) -> Value {
+fn go_secret(response: &Json) -> Json {
     let (auth, wrap) = (&response["auth"], &response["wrap_info"]);
     let auth = auth.is_object().then(|| {
         json!({

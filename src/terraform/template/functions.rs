@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
 
-use super::TEXT_MAX;
+use super::Dialect;
+use super::value::{Text, Value};
 
 /// A template function's name and arity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,10 +57,25 @@ const PURE_FUNCTIONS: [(&str, usize, usize); 26] = [
     ("split", 2, 2),
     ("join", 2, 2),
 ];
+/// The functions that only a file's template has. They must not make any other string a template.
+const FILE_FUNCTIONS: [(&str, usize, usize); 11] = [
+    ("service", 1, UNBOUNDED),
+    ("services", 0, 1),
+    ("ls", 1, 1),
+    ("tree", 1, 1),
+    ("contains", 2, 2),
+    ("in", 2, 2),
+    ("regexMatch", 2, 2),
+    ("regexReplaceAll", 3, 3),
+    ("replaceAll", 3, 3),
+    ("byTag", 1, 1),
+    ("byKey", 1, 1),
+];
 
 impl Function {
-    pub(super) fn by_name(name: &str) -> Result<Self, String> {
-        let functions = || LOOKUP_FUNCTIONS.iter().chain(&PURE_FUNCTIONS);
+    pub(super) fn by_name(name: &str, dialect: Dialect) -> Result<Self, String> {
+        let file_functions = if dialect == Dialect::File { FILE_FUNCTIONS.as_slice() } else { &[] };
+        let functions = || LOOKUP_FUNCTIONS.iter().chain(&PURE_FUNCTIONS).chain(file_functions);
         functions()
             .find(|(candidate, ..)| *candidate == name)
             .map(|&(name, min_args, max_args)| Self { name, min_args, max_args })
@@ -78,10 +93,15 @@ impl Function {
         LOOKUP_FUNCTIONS.iter().any(|(name, ..)| *name == self.name)
     }
 
+    /// Whether the function reads the task's inputs, if a file's template calls it.
+    pub(super) fn reads_inputs(self) -> bool {
+        matches!(self.name, "service" | "services" | "ls" | "tree" | "key" | "keyExists" | "keyOrDefault")
+    }
+
     /// Whether the function only inspects its arguments. The arguments may then be missing, and the result is not
     /// secret.
     pub(super) fn inspects_only(self) -> bool {
-        matches!(self.name, "not" | "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "len")
+        matches!(self.name, "not" | "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "len" | "contains" | "in" | "regexMatch")
     }
 
     pub(super) fn check_arguments(self, count: usize) -> Result<(), String> {
@@ -94,122 +114,110 @@ impl Function {
     }
 
     /// Evaluates a pure function. The error never contains a value.
-    pub(super) fn apply(self, arguments: &[&Value]) -> Result<Value, String> {
-        let result = self.compute(arguments).filter(|value| value.as_str().is_none_or(|text| text.len() <= TEXT_MAX));
-        result.ok_or_else(|| match self.name {
+    pub(super) fn apply<'a>(self, arguments: &[&Value<'a>], dialect: Dialect) -> Result<Value<'a>, String> {
+        let fits = |value: &Value<'_>| value.as_str().is_none_or(|text| text.len() <= dialect.text_max());
+        self.compute(arguments, dialect).filter(fits).ok_or_else(|| self.argument_error())
+    }
+
+    /// Returns the error for arguments that the function cannot use.
+    pub(super) fn argument_error(self) -> String {
+        match self.name {
             "base64Decode" => "the input of `base64Decode` is not valid base64 text".to_owned(),
             "parseJSON" => "the input of `parseJSON` is not JSON".to_owned(),
             "printf" => "`printf` needs one matching value for each of %s, %v, %q, %d, %x, %f and %t".to_owned(),
             name => format!("`{name}` cannot use these arguments"),
-        })
+        }
     }
 
-    fn compute(self, arguments: &[&Value]) -> Option<Value> {
+    fn compute<'a>(self, arguments: &[&Value<'a>], dialect: Dialect) -> Option<Value<'a>> {
         Some(match (self.name, arguments) {
-            ("not", [value]) => (!is_truthy(value)).into(),
+            ("not", [value]) => (!value.is_truthy()).into(),
             ("eq", [a, candidates @ ..]) => candidates.iter().any(|b| equal(a, b)).into(),
             ("ne", [a, b]) => (!equal(a, b)).into(),
             ("lt", [a, b]) => compare(a, b)?.is_lt().into(),
             ("le", [a, b]) => compare(a, b)?.is_le().into(),
             ("gt", [a, b]) => compare(a, b)?.is_gt().into(),
             ("ge", [a, b]) => compare(a, b)?.is_ge().into(),
-            ("len", [Value::String(text)]) => text.len().into(),
-            ("len", [Value::Array(items)]) => items.len().into(),
-            ("len", [Value::Object(entries)]) => entries.len().into(),
+            ("len", [value]) => (value.len()? as u64).into(),
             ("slice", [sequence, bounds @ ..]) => slice(sequence, bounds)?,
             ("print", operands) => print(operands)?.into(),
-            ("println", operands) => (join_values(operands.iter().copied(), " ")? + "\n").into(),
-            ("printf", [format, values @ ..]) => printf(format.as_str()?, values)?.into(),
+            ("println", operands) => (join_values(operands.iter().copied(), " ", dialect)? + "\n").into(),
+            ("printf", [format, values @ ..]) => printf(format.as_str()?, values, dialect)?.into(),
             ("urlquery", operands) => query_escaped(&print(operands)?).into(),
             ("html", operands) => {
                 let entities = [('&', "&amp;"), ('"', "&#34;"), ('\'', "&#39;"), ('<', "&lt;"), ('>', "&gt;")];
                 entities.iter().fold(print(operands)?, |text, (c, entity)| text.replace(*c, entity)).into()
             }
-            ("trimSpace", [value]) => text(value)?.trim().into(),
-            ("toLower", [value]) => text(value)?.to_lowercase().into(),
-            ("toUpper", [value]) => text(value)?.to_uppercase().into(),
+            ("trimSpace", [value]) => value.text()?.trim().to_owned().into(),
+            ("toLower", [value]) => value.text()?.to_lowercase().into(),
+            ("toUpper", [value]) => value.text()?.to_uppercase().into(),
             ("base64Decode", [value]) => {
-                String::from_utf8(STANDARD.decode(text(value)?.trim().replace(['\r', '\n'], "")).ok()?).ok()?.into()
+                String::from_utf8(STANDARD.decode(value.text()?.trim().replace(['\r', '\n'], "")).ok()?).ok()?.into()
             }
-            ("base64Encode", [value]) => STANDARD.encode(text(value)?).into(),
-            ("parseJSON", [value]) => serde_json::from_str(value.as_str()?).ok()?,
-            ("toJSON", [value]) => {
-                let mut value = (*value).clone();
-                value.sort_all_objects();
-                value.to_string().into()
-            }
-            ("split", [separator, value]) => match text(value)?.trim() {
-                "" => Value::Array(Vec::new()),
-                trimmed => trimmed.split(separator.as_str()?).collect(),
+            ("base64Encode", [value]) => STANDARD.encode(&*value.text()?).into(),
+            ("parseJSON", [value]) => Value::from_json(&serde_json::from_str(value.as_str()?).ok()?, Value::exact),
+            ("toJSON", [value]) => value.to_json()?.to_string().into(),
+            ("split", [separator, value]) => match value.text()?.trim() {
+                "" => Value::List([].into()),
+                trimmed => trimmed.split(separator.as_str()?).map(str::to_owned).collect(),
             },
-            ("join", [separator, Value::Array(items)]) => join_values(items.iter(), separator.as_str()?)?.into(),
+            ("join", [separator, Value::List(items)]) => {
+                join_values(items.iter(), separator.as_str()?, dialect)?.into()
+            }
             _ => return None,
         })
     }
 }
 
-/// A string, number or boolean as it is printed.
-pub(super) fn text(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),
-        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => None,
+fn equal(a: &Value<'_>, b: &Value<'_>) -> bool {
+    match (a, b) {
+        (Value::Instance(a), Value::Instance(b)) => a == b,
+        _ => compare(a, b).map_or_else(|| a.to_json().is_some_and(|a| Some(a) == b.to_json()), Ordering::is_eq),
     }
-}
-
-/// Whether a value is truthy as in Go: anything but `false`, zero or an empty value.
-pub(super) fn is_truthy(value: &Value) -> bool {
-    match value {
-        Value::Null => false,
-        Value::Bool(flag) => *flag,
-        Value::Number(number) => number.as_f64().is_some_and(|number| number != 0.0),
-        Value::String(text) => !text.is_empty(),
-        Value::Array(items) => !items.is_empty(),
-        Value::Object(entries) => !entries.is_empty(),
-    }
-}
-
-fn equal(a: &Value, b: &Value) -> bool {
-    compare(a, b).map_or_else(|| a == b, Ordering::is_eq)
 }
 
 /// Compares two values. Two strings compare lexically, and a string compared with a number is parsed as a number.
-fn compare(a: &Value, b: &Value) -> Option<Ordering> {
+fn compare(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     match (a, b) {
-        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
-        _ => text(a)?.parse::<f64>().ok()?.partial_cmp(&text(b)?.parse().ok()?),
+        (Value::Text(a), Value::Text(b)) => Some((**a).cmp(b)),
+        _ => a.text()?.parse::<f64>().ok()?.partial_cmp(&b.text()?.parse().ok()?),
     }
 }
 
-fn slice(sequence: &Value, bounds: &[&Value]) -> Option<Value> {
+fn slice<'a>(sequence: &Value<'a>, bounds: &[&Value<'_>]) -> Option<Value<'a>> {
     let bound = |i: usize, default: usize| bounds.get(i).map_or(Some(default), |it| it.as_u64()?.try_into().ok());
+    let range = bound(0, 0)?..bound(1, sequence.len()?)?;
     match sequence {
-        Value::String(text) => text.get(bound(0, 0)?..bound(1, text.len())?).map(Value::from),
-        Value::Array(items) => items.get(bound(0, 0)?..bound(1, items.len())?).map(Value::from),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => None,
+        Value::Text(text) => Some(text.get(range)?.to_owned().into()),
+        Value::List(items) => Some(Value::List(items.get(range)?.into())),
+        _ => None,
     }
 }
 
-fn join_values<'a>(values: impl Iterator<Item = &'a Value>, separator: &str) -> Option<String> {
-    let texts: Vec<String> = values.map(text).collect::<Option<_>>()?;
-    (texts.len().saturating_mul(separator.len()) <= TEXT_MAX).then(|| texts.join(separator))
+fn join_values<'v, 'a: 'v>(
+    values: impl Iterator<Item = &'v Value<'a>>,
+    separator: &str,
+    dialect: Dialect,
+) -> Option<String> {
+    let texts: Vec<Text<'_>> = values.map(Value::text).collect::<Option<_>>()?;
+    let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
+    (texts.len().saturating_mul(separator.len()) <= dialect.text_max()).then(|| texts.join(separator))
 }
 
 /// Concatenates values like Go's `print`, which adds a space between two values if neither is a string.
-fn print(values: &[&Value]) -> Option<String> {
+fn print(values: &[&Value<'_>]) -> Option<String> {
     let mut out = String::new();
     for (i, value) in values.iter().enumerate() {
-        if i > 0 && !value.is_string() && !values[i - 1].is_string() {
+        if i > 0 && value.as_str().is_none() && values[i - 1].as_str().is_none() {
             out.push(' ');
         }
-        out += &text(value)?;
+        out += &value.text()?;
     }
     Some(out)
 }
 
 /// Formats like Go's `printf`. Returns `None` where Go would embed an error such as `%!s(MISSING)` in the result.
-fn printf(format: &str, values: &[&Value]) -> Option<String> {
+fn printf(format: &str, values: &[&Value<'_>], dialect: Dialect) -> Option<String> {
     let (mut out, mut remaining, mut values) = (String::new(), format, values.iter());
     while let Some((literal, tail)) = remaining.split_once('%') {
         out += literal;
@@ -223,7 +231,8 @@ fn printf(format: &str, values: &[&Value]) -> Option<String> {
             Some((width, precision)) => (size(width)?, Some(size(precision)?)),
             None => (size(sizes)?, None),
         };
-        let rendered = if verb == '%' { "%".to_owned() } else { format_value(verb, values.next()?, precision)? };
+        let rendered =
+            if verb == '%' { "%".to_owned() } else { format_value(verb, values.next()?, precision, dialect)? };
         let padding = width.saturating_sub(rendered.chars().count());
         let (sign, unsigned) = rendered.split_at(usize::from(rendered.starts_with('-')));
         let (blanks, zeros) = (" ".repeat(padding), "0".repeat(padding));
@@ -236,19 +245,32 @@ fn printf(format: &str, values: &[&Value]) -> Option<String> {
     values.next().is_none().then(|| out + remaining)
 }
 
-fn format_value(verb: char, value: &Value, precision: Option<usize>) -> Option<String> {
-    let text = text(value)?;
+fn format_value(verb: char, value: &Value<'_>, precision: Option<usize>, dialect: Dialect) -> Option<String> {
+    if dialect == Dialect::File && !has_go_type(verb, value) {
+        return None;
+    }
+    let text = value.text()?.to_string();
     Some(match (verb, precision) {
         ('s' | 'v', None) => text,
         ('s', Some(length)) => text.chars().take(length).collect(),
-        ('t', None) => value.as_bool()?.to_string(),
+        ('t', None) if matches!(value, Value::Bool(_)) => text,
         ('q', None) => go_quoted(&text),
         ('d', None) => text.parse::<i64>().ok()?.to_string(),
         ('f', _) => format!("{:.*}", precision.unwrap_or(6), text.parse::<f64>().ok()?),
-        ('x', None) if value.is_string() => quorate_proto::hex(text.as_bytes()),
+        ('x', None) if value.as_str().is_some() => quorate_proto::hex(text.as_bytes()),
         ('x', None) => format!("{:x}", value.as_u64()?),
         _ => return None,
     })
+}
+
+/// Whether Go formats this value as [`format_value`] does, which also converts between strings and numbers.
+fn has_go_type(verb: char, value: &Value<'_>) -> bool {
+    match (verb, value) {
+        // Go escapes the characters that it considers unprintable.
+        ('q', Value::Text(text)) => text.chars().all(|c| c.is_ascii() || c.is_alphanumeric()),
+        ('s' | 'x', Value::Text(_)) | ('d' | 'x', Value::Number(_)) | ('f', Value::Float(_)) | ('v' | 't', _) => true,
+        _ => false,
+    }
 }
 
 fn go_quoted(text: &str) -> String {

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::Value;
 
+use super::Dialect;
 use super::functions::{Function, LOOKUP_FUNCTIONS};
 
 /// The maximum nesting depth of blocks and parentheses.
@@ -42,6 +43,8 @@ pub(super) struct Arm {
 /// `$name := first | second`.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Pipeline {
+    /// The position in the template's text, in bytes.
+    pub(super) offset: usize,
     pub(super) variables: Vec<String>,
     /// Whether the operator is `:=` rather than `=`.
     pub(super) declares: bool,
@@ -58,6 +61,10 @@ pub(super) enum Command {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Call {
+    /// The position in the template's text, in bytes.
+    pub(super) offset: usize,
+    /// Whether the pipeline adds an argument.
+    pub(super) is_piped: bool,
     pub(super) function: Function,
     pub(super) arguments: Vec<Operand>,
 }
@@ -115,12 +122,18 @@ pub(super) fn ignored_error(text: &str) -> Option<String> {
 }
 
 fn parse(text: &str) -> Result<Vec<Node>, String> {
-    let mut parser = Parser { remaining: text, depth: 0, loop_depth: 0, variables: vec!["$"] };
-    parser.nodes().and_then(|(nodes, end)| match end {
+    parse_dialect(text, Dialect::Setting).map_err(|(_, message)| message)
+}
+
+/// Parses a text that is known to be a template. The error has the position at which parsing stopped, in bytes.
+pub(super) fn parse_dialect(text: &str, dialect: Dialect) -> Result<Vec<Node>, (usize, String)> {
+    let mut parser = Parser { dialect, text, remaining: text, depth: 0, loop_depth: 0, variables: vec!["$"] };
+    let nodes = parser.nodes().and_then(|(nodes, end)| match end {
         Terminator::EndOfInput => Ok(nodes),
         Terminator::End => Err("{{ end }} without a block".to_owned()),
         Terminator::Else => Err("{{ else }} without a block".to_owned()),
-    })
+    });
+    nodes.map_err(|message| (parser.offset(), message))
 }
 
 /// Returns all function calls, including those in branches that are not taken.
@@ -161,7 +174,14 @@ impl Pipeline {
 impl Call {
     /// Returns the first argument, if it is a string literal.
     pub(super) fn first_literal(&self) -> Option<&str> {
-        if let Term::Literal(value) = &self.arguments.first()?.term { value.as_str() } else { None }
+        self.arguments.first()?.literal()
+    }
+}
+
+impl Operand {
+    /// Returns the string, if the operand is a string literal.
+    pub(super) fn literal(&self) -> Option<&str> {
+        if let Term::Literal(value) = &self.term { value.as_str() } else { None }
     }
 }
 
@@ -175,6 +195,8 @@ enum Terminator {
 }
 
 struct Parser<'a> {
+    dialect: Dialect,
+    text: &'a str,
     remaining: &'a str,
     depth: usize,
     /// The number of enclosing `range` blocks.
@@ -184,6 +206,10 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
+    fn offset(&self) -> usize {
+        self.text.len() - self.remaining.len()
+    }
+
     fn nodes(&mut self) -> Result<(Vec<Node>, Terminator), String> {
         let mut nodes = Vec::new();
         while let Some((text, action)) = self.remaining.split_once("{{") {
@@ -269,6 +295,7 @@ impl<'a> Parser<'a> {
     }
 
     fn pipeline(&mut self, variables_max: usize) -> Result<Pipeline, String> {
+        let offset = self.offset();
         let (variables, declares) = self.assignment_targets(variables_max);
         if !declares {
             variables.iter().try_for_each(|name| self.check_defined(name))?;
@@ -286,7 +313,8 @@ impl<'a> Parser<'a> {
         if self.variables.len() > VARIABLES_MAX {
             return Err(format!("more than {VARIABLES_MAX} variables"));
         }
-        Ok(Pipeline { variables: variables.into_iter().map(ToOwned::to_owned).collect(), declares, first, piped_calls })
+        let variables = variables.into_iter().map(ToOwned::to_owned).collect();
+        Ok(Pipeline { offset, variables, declares, first, piped_calls })
     }
 
     /// Parses an optional `$a :=`, `$a =` or `$a, $b :=`. Returns the names, and whether the operator was `:=`.
@@ -308,11 +336,8 @@ impl<'a> Parser<'a> {
 
     /// Parses a function call. `piped_count` is the number of extra arguments that it receives from the pipeline.
     fn call(&mut self, piped_count: usize) -> Result<Call, String> {
-        self.remaining = self.remaining.trim_start_matches(WHITESPACE);
-        let name = identifier(self.remaining).ok_or("a function must follow `|`")?;
-        self.remaining = &self.remaining[name.len()..];
-        let function = Function::by_name(name)
-            .map_err(|error| if self.remaining.contains("}}") { error } else { NOT_CLOSED.into() })?;
+        let function = self.function()?;
+        let offset = self.offset();
         let mut arguments = Vec::new();
         loop {
             let next = self.remaining.trim_start_matches(WHITESPACE);
@@ -322,7 +347,30 @@ impl<'a> Parser<'a> {
             arguments.push(self.operand()?);
         }
         function.check_arguments(arguments.len() + piped_count)?;
-        Ok(Call { function, arguments })
+        Ok(Call { offset, is_piped: piped_count > 0, function, arguments })
+    }
+
+    fn function(&mut self) -> Result<Function, String> {
+        self.remaining = self.remaining.trim_start_matches(WHITESPACE);
+        let name = identifier(self.remaining).ok_or("a function must follow `|`")?;
+        self.remaining = &self.remaining[name.len()..];
+        Function::by_name(name, self.dialect)
+            .map_err(|error| if self.remaining.contains("}}") { error } else { NOT_CLOSED.into() })
+    }
+
+    /// Parses a function that is an argument without parentheses, as in `len services`.
+    fn bare_call(&mut self) -> Result<Term, String> {
+        let offset = self.offset();
+        let function = self.function()?;
+        function.check_arguments(0)?;
+        let first = Command::Call(Call { offset, is_piped: false, function, arguments: Vec::new() });
+        Ok(Term::Group(Box::new(Pipeline {
+            offset,
+            variables: Vec::new(),
+            declares: false,
+            first,
+            piped_calls: Vec::new(),
+        })))
     }
 
     fn operand(&mut self) -> Result<Operand, String> {
@@ -362,6 +410,7 @@ impl<'a> Parser<'a> {
         match self.remaining.chars().next() {
             Some('.') => Ok(Term::Dot),
             None => Err(NOT_CLOSED.to_owned()),
+            Some(_) if self.dialect == Dialect::File && identifier(self.remaining).is_some() => self.bare_call(),
             Some(_) => {
                 Err("expected a value: a quoted string, a number, a field, a variable, or a call in (..)".into())
             }

@@ -90,6 +90,8 @@ pub struct RunTemplates {
     pub variables: BTreeMap<String, String>,
     /// The variables to set in the run's environment.
     pub run_env: BTreeMap<String, String>,
+    /// The [`vault_reads`](super::files::vault_reads) of the task's files, for health checks. A run leaves this empty.
+    pub vault_reads: Vec<(TextLocation, String)>,
 }
 
 impl fmt::Debug for RunTemplates {
@@ -140,6 +142,6 @@ impl Templated for RunTemplates {
         for (name, text) in &mut self.run_env {
             visit_string(&location(format!("run_env.set.{name}")), text, visit)?;
         }
-        Ok(())
+        self.vault_reads.iter_mut().try_for_each(|read| read.visit_strings(visit))
     }
 }

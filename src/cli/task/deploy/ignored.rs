@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_run::runner::file_plan;
 use serde_json::{Value, json};
 
 use super::git;
@@ -10,22 +11,39 @@ use super::git;
 /// What is shown instead of a file's lines.
 const HIDDEN: &str = "(not shown, because Git ignores this file)";
 
-/// The files of an uploaded module that Git ignores.
+/// The uploaded templates, or files of a module, that Git ignores.
 #[derive(Debug, Default)]
 pub(in crate::cli::task) struct IgnoredFiles {
     /// The package's root directory, or `None` if no module is uploaded.
     root: Option<PathBuf>,
     /// The uploaded ones, relative to the root.
     uploaded: Vec<String>,
+    /// The destinations of the templates whose `source` Git ignores.
+    destinations: Vec<String>,
 }
 
 impl IgnoredFiles {
     pub(super) fn new(root: PathBuf, uploaded: Vec<String>) -> Self {
-        Self { root: Some(root), uploaded }
+        Self { root: Some(root), uploaded, destinations: Vec::new() }
+    }
+
+    /// Finds the ignored ones of these templates, each given by its source and destination.
+    pub(super) fn of_templates(templates: &[(PathBuf, String)]) -> Self {
+        let is_ignored = |source: &Path| {
+            let name = source.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            source.parent().is_some_and(|dir| !git::ignored_files(dir, &[name]).is_empty())
+        };
+        let ignored = templates.iter().filter(|(source, _)| is_ignored(source));
+        Self { destinations: ignored.map(|(_, destination)| destination.clone()).collect(), ..Self::default() }
     }
 
     /// Removes their lines from the diffs of a deployment's report, and from Terraform's errors and warnings.
     pub(in crate::cli::task) fn hide_lines(&self, report: &mut Value) {
+        if let Some(Value::String(plan)) = report.get_mut("plan") {
+            for destination in &self.destinations {
+                *plan = file_plan::hide_diff(plan, destination, "(not shown, because Git ignores its template)");
+            }
+        }
         let Some(root) = &self.root else { return };
         let path = |diff: &Value| Some(diff["file"].as_str()?.strip_prefix("module/")?.to_owned());
         if let Some(Value::Array(diffs)) = report.get_mut("diffs").filter(|diffs| !diffs[0].is_null()) {

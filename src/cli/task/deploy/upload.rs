@@ -51,8 +51,9 @@ impl PackedTask {
             request: DeployRequest::default(),
             upload_warning: warnings::files_not_uploaded(task),
             files: Vec::new(),
-            ignored_files: IgnoredFiles::default(),
+            ignored_files: IgnoredFiles::of_templates(&task.template_sources),
         };
+        paths.extend(task.template_sources.iter().map(|(source, _)| source.clone()));
         if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
             let excluded_files: Vec<PathBuf> = all_tasks.iter().flat_map(config_files).collect();
             let module = ModuleUpload::pack(source, Path::new(&directory), &excluded_files).map_err(|error| {

@@ -233,7 +233,7 @@ fn find_planned<'a>(task: &TaskName, id: RevisionId, state: &'a State) -> Result
 fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError> {
     super::rollout::check_definition(spec, cx.state)?;
     cx.state.check_version(spec)?;
-    if cx.state.registry.has(&spec.name) { cx.check_providers(spec) } else { cx.check_can_create(spec) }
+    if cx.state.registry.has(&spec.name) { cx.check_exclusive_use(spec) } else { cx.check_can_create(spec) }
 }
 
 /// Checks that a revision may be stored now.

@@ -179,8 +179,8 @@ impl FailoverContext {
     /// removal needs their history. The given registry contains the scheduler's previous tasks.
     fn fill_scheduler(&self, previous_registry: &TaskRegistry, state: &mut State) {
         let mut specs = state.registry.tasks();
-        // API-created tasks are listed last, but used the provider first.
-        if let Some(conflict) = state.registry.local_config().machine().provider_conflict(specs.iter().rev()) {
+        // API-created tasks are listed last, but used the provider or file first.
+        if let Some(conflict) = state.registry.local_config().machine().conflict(specs.iter().rev()) {
             error!("this agent's configuration conflicts with a task created through the API: {conflict}");
         }
         let removed = self.stored_registry.stored_tasks().keys().filter(|name| !state.registry.has(name));

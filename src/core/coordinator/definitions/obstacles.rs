@@ -48,7 +48,10 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .filter(|_| has_blocks)
         .or(waits_for_version)
         .or_else(|| change_without_block(due?, &task, state));
+    let machine = state.registry.local_config().machine();
+    let unbound = task.desired().and_then(|desired| machine.check_placement(&desired.spec).err());
     for (kind, obstacle) in [
+        (ObstacleKind::UnboundTemplates, unbound.map(|text| ObstacleKind::UnboundTemplates.self_clearing(text))),
         (ObstacleKind::ClusterVersion, unsupported),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),

@@ -74,18 +74,20 @@ impl<'a> Context<'a> {
                 "the limit of {MAX_TASKS} tasks has been reached: delete some tasks first"
             )));
         }
-        self.check_providers(spec)
+        self.check_exclusive_use(spec)
     }
 
-    /// Checks that the task does not share an `auto_commit` provider with another task.
-    pub(crate) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+    /// Checks that the task shares no `auto_commit` provider or file with another task, and has its files on one machine.
+    pub(crate) fn check_exclusive_use(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
         let machine = state.registry.local_config().machine();
-        if machine.auto_commit_providers.is_empty() {
+        machine.check_placement(spec).map_err(ChangeError::Invalid)?;
+        if machine.auto_commit_providers.is_empty() && !spec.has_templates() {
             return Ok(());
         }
-        let mut others = state.tasks.view().all_specs().filter(|other| !speculative::is_speculative_name(&other.name));
-        let conflict = others.find_map(|other| machine.provider_conflict([other, spec]));
+        let is_other = |other: &&TaskSpec| other.name != spec.name && !speculative::is_speculative_name(&other.name);
+        let conflict =
+            state.tasks.view().all_specs().filter(is_other).find_map(|other| machine.conflict([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 

@@ -217,6 +217,9 @@ impl Delegator {
         let previous = self
             .members
             .insert(process.id.clone(), Member { executor: executor.clone(), boot: process.boot, last_heartbeat: now });
+        if previous.as_ref().is_none_or(|old| old.boot != process.boot) {
+            state.tasks.executors().handle_member_start(&process.id, state.time.moment());
+        }
         if previous.is_none_or(|old| old.executor != *executor || old.boot != process.boot) {
             info!(member = %process.id, capacity = executor.capacity, "a member is available as an executor");
             self.report_members(state);

@@ -21,6 +21,11 @@ impl TaskState {
     /// Builds the task's status report.
     pub(in crate::task) fn report(&self, holds: &[Hold], next: Option<Next>, order: &RolloutOrder) -> TaskReport {
         let (source, arguments, providers) = match &self.definition.spec.work {
+            Work::Command { argv } if argv.is_empty() => {
+                let templates = &self.definition.spec.run.templates;
+                let destinations: Vec<&str> = templates.iter().map(|template| template.destination.as_str()).collect();
+                (format!("write {}", destinations.join(", ")), Vec::new(), Vec::new())
+            }
             Work::Command { argv } => {
                 (argv.first().cloned().unwrap_or_default(), argv.iter().skip(1).cloned().collect(), Vec::new())
             }

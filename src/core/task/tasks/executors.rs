@@ -23,6 +23,18 @@ impl ExecutorHandler<'_> {
         }
     }
 
+    /// Triggers the tasks whose files are on a member that has started, because it may have lost them.
+    pub(crate) fn handle_member_start(&mut self, member: &MemberId, at: Moment) {
+        for id in self.task_states.ids() {
+            let definition = &self.task_states[id].definition;
+            let has_files = definition.spec.has_templates() && definition.spec.only_executor() == Some(member.as_str());
+            if has_files && definition.may_run() && !definition.spec.runs_only_on_schedule() {
+                self.task_states[id].add_trigger(Trigger::Failover, None, at);
+                self.task_states.request_scheduling();
+            }
+        }
+    }
+
     /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible,
     /// including a run that failed before the member's fault was known, as after a leadership transfer.
     pub(crate) fn set_ineligible(&mut self, ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>, at: Moment) {

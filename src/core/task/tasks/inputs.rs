@@ -114,7 +114,9 @@ impl InputHandler<'_> {
             }
             let replaced = affected.entry(id).or_default();
             if let Some(before) = &before {
-                replaced.entry(query.clone()).or_insert_with(|| (Arc::clone(&before.data), before.digest));
+                replaced
+                    .entry(query.clone())
+                    .or_insert_with(|| (Arc::clone(&before.data), before.digest_for(&task_state.definition.spec)));
             }
         }
         self.task_states.request_scheduling();
@@ -155,10 +157,10 @@ impl InputHandler<'_> {
             // A chained task is triggered by changes to its chosen instances instead.
             let is_chained = self.sources.order.result(&spec.name, &query).is_some();
             let Some(new) = self.sources.result(&spec, &query).filter(|_| !is_chained) else { continue };
-            let alters_inputs = new.digest != old_digest;
+            let alters_inputs = new.digest_for(&spec) != old_digest;
             // The check output of an instance changes when it starts or stops failing.
             if alters_inputs || has_same_kept && new.data != old_data {
-                let trigger = trigger_for_change(&spec.condition, &query, &old_data, &new.data);
+                let trigger = trigger_for_change(&spec, &query, &old_data, &new.data);
                 self.record_change(id, trigger, alters_inputs, at);
             }
         }
@@ -347,15 +349,15 @@ fn buffer_for_related_results(spec: &TaskSpec, trigger: Trigger) -> Option<Buffe
     should_wait.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
 }
 
-/// Returns the trigger that this change fires for this condition, if any, as in CTS.
-fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
-    if !condition.queries().contains(query) {
+/// Returns the trigger that this change fires for this task's condition, if any.
+fn trigger_for_change(spec: &TaskSpec, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
+    if !spec.condition.queries().contains(query) {
         return None;
     }
     match (before, after) {
-        // Only service names are compared, not their tags.
+        // CTS compares only the service names. A template may select services by their tags.
         (Data::Catalog(before), Data::Catalog(after)) => {
-            (!before.keys().eq(after.keys())).then_some(Trigger::CatalogServices)
+            (spec.has_templates() || !before.keys().eq(after.keys())).then_some(Trigger::CatalogServices)
         }
         (_, Data::Kv(_)) => Some(Trigger::ConsulKv),
         _ => Some(Trigger::Services),

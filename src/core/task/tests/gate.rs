@@ -12,6 +12,7 @@ const TABLE: &str = "
     revision-unusable x    x      x      .        .        .          x        .     x        x
     held            x      x      x      .        .        .          x        .     x        x
     cluster-version x      .      x      .        .        .          .        .     x        x
+    no-executor     x      .      x      .        .        .          .        .     x        x
     paused          x      x      x      .        .        .          x        .     x        .
     undefined       x      x      x      x        .        x          x        .     x        x
     window          x      x      .      .        .        .          x        .     x        .
@@ -59,7 +60,8 @@ fn each_obstacle_blocks_exactly_the_run_kinds_listed_in_the_table() {
         let requests = [false, true].map(|force| (RunKind::Apply, Some(force)));
         let runs = RunKind::ALL.iter().map(|run| (*run, None)).chain(requests);
         let found: Vec<_> = runs.map(|(run, force)| if starts(obstacle, run, force) { "." } else { "x" }).collect();
-        let row = rows.iter().find(|row| row.first() == Some(&obstacle.name()) && obstacle != ObstacleKind::OnlyKept);
+        let shares_name = matches!(obstacle, ObstacleKind::OnlyKept | ObstacleKind::NoExecutor);
+        let row = rows.iter().find(|row| row.first() == Some(&obstacle.name()) && !shares_name);
         assert_eq!(found, row.map_or(&["."; 10][..], |row| &row[1..]), "{}", obstacle.name());
     }
 }
