@@ -363,10 +363,10 @@ fn evaluate_round<T: Templated>(
                 *text = output.text;
                 secrets.extend(output.secrets);
             }
-            Err(EvalError::NeedsLookup(_)) if round == LOOKUPS_MAX => {
+            Err(EvalError::NeedsLookup(..)) if round == LOOKUPS_MAX => {
                 return Err(TemplateError(format!("the template reads more than {LOOKUPS_MAX} values")));
             }
-            Err(EvalError::NeedsLookup(lookup)) => {
+            Err(EvalError::NeedsLookup(lookup, _)) => {
                 pending_lookups.entry(lookup).or_insert_with(|| location.clone());
             }
             Err(EvalError::Missing(reason)) => {

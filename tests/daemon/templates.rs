@@ -206,7 +206,12 @@ fn the_api_rejects_a_source_and_the_destination_of_another_task() {
 fn config_check_says_how_to_fix_a_block() {
     let sandbox = Sandbox::new();
     let block = |body: &str| format!("template {{ contents = \"\" destination = \"/out\" {body} }}");
+    let file = sandbox.file("file", "").display().to_string();
+    std::os::unix::fs::symlink("file", sandbox.path("link")).unwrap();
+    let to = |name: &str| block("").replace("/out", &sandbox.path(name).display().to_string());
     for (body, expected) in [
+        (to("file") + &to("link"), "two templates of task 't' have the destination"),
+        (format!("template {{ source = \"{file}\" destination = \"{file}\" }}"), "would overwrite its template"),
         (block("exec { command = [] }"), "use `command`, and the task's `timeout`"),
         (block("user = \"www\""), "use the task's `run_as`"),
         (block("backup = true"), "remove it"),

@@ -3,6 +3,7 @@
 use quorate_core::definition::spec::REDACTED;
 use quorate_core::definition::{FileTemplate, SharedDestination, TaskSpec};
 use quorate_source::regexp;
+use quorate_terraform::directory::real_path;
 use quorate_terraform::template::files::{FileError, ParsedFile};
 
 use super::{ConfigContext, TaskFormat, work};
@@ -98,6 +99,11 @@ fn destination(
     let diagnostic = match &block.value.destination {
         Some(Spanned { value: text, span, .. }) => {
             let path = config_context.path(text);
+            if block.value.source.as_ref().is_some_and(|source| config_context.path(&source.value) == path) {
+                let diagnostic =
+                    Diagnostic::error("a run would overwrite its template").at(span, "this is the `source`");
+                problems.add(diagnostic.help("choose another `destination`"));
+            }
             let is_file = path.file_name().is_some() && !text.ends_with('/') && !text.contains(char::is_control);
             if text.starts_with('/') && is_file {
                 return Some(path.display().to_string());
@@ -176,12 +182,26 @@ pub(super) fn check_all(raw: &RawRoot, settings: &Settings, problems: &mut Diagn
             }
         }
     }
-    for shared in SharedDestination::find(&settings.tasks, settings.cluster.is_some()) {
-        let [first, second] = shared.tasks.map(|spec| &spec.name);
-        if let Some((task, _)) = tasks().find(|(_, spec)| first != second && spec.name == *second) {
+    let resolved: Vec<TaskSpec> =
+        settings.tasks.iter().filter(|spec| spec.has_templates()).map(|spec| with_real_paths(spec, settings)).collect();
+    for shared in SharedDestination::find(&resolved, settings.cluster.is_some()) {
+        let Some((task, spec)) = tasks().find(|(_, spec)| spec.name == shared.tasks[1].name) else { continue };
+        // Otherwise the task already has this error.
+        if SharedDestination::find([spec], false).is_empty() {
             report_shared(shared, task, problems);
         }
     }
+}
+
+/// Resolves the symbolic links in a task's destinations, if they are on this machine.
+fn with_real_paths(spec: &TaskSpec, settings: &Settings) -> TaskSpec {
+    let mut resolved = spec.clone();
+    if settings.may_run(spec) {
+        for template in &mut resolved.run.templates {
+            template.destination = real_path(template.destination.as_ref()).display().to_string();
+        }
+    }
+    resolved
 }
 
 fn report_shared(shared: SharedDestination<'_>, later_task: &RawTask, problems: &mut Diagnostics) {

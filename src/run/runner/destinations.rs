@@ -22,6 +22,7 @@ use quorate_base::atomic_file::{self, parent_dir};
 use quorate_core::definition::FileTemplate;
 use quorate_terraform::directory::{open_regular, real_path};
 use quorate_terraform::template::files::RenderedFile;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 const PENDING: &str = "pending";
 const OLD: &str = "old";
@@ -29,6 +30,8 @@ const ABSENT: &str = "absent";
 const NEW: &str = "new";
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
+/// The extended attributes that decide who may read a file. Without its ACL, the mode would grant more to its group.
+const ACCESS_ATTRIBUTES: [&str; 2] = ["system.posix_acl_access", "security.selinux"];
 /// The maximum size of an existing file, which is read into memory.
 const SIZE_MAX: u64 = 64 << 20;
 
@@ -55,6 +58,8 @@ pub(super) struct ExistingFile {
     pub(super) bytes: Vec<u8>,
     pub(super) mode: u32,
     owner: (u32, u32),
+    /// The [`ACCESS_ATTRIBUTES`] that the file has.
+    attributes: Vec<(&'static str, Vec<u8>)>,
 }
 
 /// A file that differs from its rendered template.
@@ -80,7 +85,7 @@ impl<'a> Destinations<'a> {
     /// Finds the files. A symbolic link stays, and its target is replaced.
     pub(super) fn new(templates: &'a [FileTemplate]) -> Self {
         let resolve =
-            |template: &'a FileTemplate| Destination { template, path: real_path(template.destination.as_ref()) };
+            |template: &'a FileTemplate| Destination { template, path: follow_links(template.destination.as_ref()) };
         Self(templates.iter().map(resolve).collect())
     }
 
@@ -112,10 +117,9 @@ impl<'a> Destinations<'a> {
         }
         self.set_pending()?;
         for Change { destination, old, new, new_mode } in changes {
-            let owner = old.as_ref().map(|old| old.owner);
             destination
                 .save(old.as_ref())
-                .and_then(|()| destination.write(&destination.path, new.text.as_bytes(), *new_mode, owner))
+                .and_then(|()| destination.write(&destination.path, new.text.as_bytes(), *new_mode, old.as_ref()))
                 .map_err(destination.error("write"))?;
         }
         Ok(())
@@ -186,14 +190,25 @@ impl Destination<'_> {
         let metadata = file.get_ref().metadata()?;
         let mut bytes = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or(0));
         file.read_to_end(&mut bytes)?;
-        Ok(Some(ExistingFile { bytes, mode: metadata.mode() & 0o777, owner: (metadata.uid(), metadata.gid()) }))
+        let attribute = |name: &'static str| {
+            let mut value = [0; 4096];
+            let length = fgetxattr(file.get_ref(), name, &mut value[..]).ok()?;
+            Some((name, value[..length].to_vec()))
+        };
+        let attributes = ACCESS_ATTRIBUTES.into_iter().filter_map(attribute).collect();
+        Ok(Some(ExistingFile {
+            bytes,
+            mode: metadata.mode() & 0o777,
+            owner: (metadata.uid(), metadata.gid()),
+            attributes,
+        }))
     }
 
     /// Saves the current file, unless an interrupted attempt has saved that of the last success.
     fn save(&self, current: Option<&ExistingFile>) -> io::Result<()> {
         match current {
             _ if self.hidden(OLD).exists() || self.hidden(ABSENT).exists() => Ok(()),
-            Some(file) => self.write(&self.hidden(OLD), &file.bytes, file.mode, Some(file.owner)),
+            Some(file) => self.write(&self.hidden(OLD), &file.bytes, file.mode, Some(file)),
             None => self.write(&self.hidden(ABSENT), &[], FILE_MODE, None),
         }
     }
@@ -215,8 +230,9 @@ impl Destination<'_> {
         self.sync_directory().map(|()| true)
     }
 
-    /// Atomically replaces `target`, which is in the destination's directory. The umask does not apply.
-    fn write(&self, target: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+    /// Atomically replaces `target`, which is in the destination's directory, with a file that has the owner and ACL of
+    /// `old`. The umask does not apply.
+    fn write(&self, target: &Path, bytes: &[u8], mode: u32, old: Option<&ExistingFile>) -> io::Result<()> {
         // The name is fixed, so that killed agents leave at most one such file.
         let temporary = self.hidden(NEW);
         remove(&temporary)?;
@@ -224,9 +240,13 @@ impl Destination<'_> {
         let file =
             builder.prefix(temporary.file_name().unwrap_or_default()).rand_bytes(0).tempfile_in(parent_dir(target))?;
         file.as_file().write_all(bytes)?;
-        if let Some((uid, gid)) = owner {
+        if let Some(&ExistingFile { owner: (uid, gid), ref attributes, .. }) = old {
             // Only root may give a file away, and only a group's member may choose that group.
             drop(fchown(&file, Some(uid), Some(gid)).or_else(|_| fchown(&file, None, Some(gid))));
+            for (name, value) in attributes {
+                // A policy may forbid setting a label, and the file then has that of its directory.
+                fsetxattr(&file, *name, value, XattrFlags::empty()).ok();
+            }
         }
         file.as_file().set_permissions(Permissions::from_mode(mode))?;
         atomic_file::persist(file, target)
@@ -235,6 +255,14 @@ impl Destination<'_> {
     fn sync_directory(&self) -> io::Result<()> {
         File::open(parent_dir(&self.path))?.sync_all()
     }
+}
+
+/// Returns the path without symbolic links, even if the last one has no target yet.
+fn follow_links(path: &Path) -> PathBuf {
+    /// Linux follows as many, so opening a path in a loop of links still fails.
+    const LINKS_MAX: usize = 40;
+    let follow = |link: &PathBuf| Some(real_path(&parent_dir(link).join(link.read_link().ok()?)));
+    std::iter::successors(Some(real_path(path)), follow).take(LINKS_MAX).last().unwrap_or_default()
 }
 
 /// Removes a file, and returns whether there was one. That is no error on a read-only file system either.

@@ -1,18 +1,21 @@
 //! Renders a template from the values fetched so far, or reports which value it needs next.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use quorate_core::definition::spec::REDACTED;
 use serde_json::{Value as Json, json};
 
 use super::budget::{Budget, STEP_COST};
 use super::file_functions::{self, Patterns};
+use super::functions::Kind;
 use super::inputs::TemplateInputs;
 use super::parse::{Arm, Call, Command, Node, Operand, Pipeline, Term};
 use super::tracked::{MissingValue, TrackedValue};
 use super::value::{Text, Value};
 use super::{Dialect, Lookup, WriteData};
+
+/// The length from which finding an earlier list costs less than building it again.
+const SHARED_LIST_MIN: usize = 32;
 
 /// A rendered template.
 #[derive(Default)]
@@ -24,8 +27,8 @@ pub(super) struct Output {
 
 /// Why evaluation stopped without a result.
 pub(super) enum EvalError {
-    /// This value must be fetched first.
-    NeedsLookup(Lookup),
+    /// This value must be fetched first. An error about it must not show these secrets, from which it was computed.
+    NeedsLookup(Lookup, Vec<String>),
     /// Evaluation failed. The message never contains a secret.
     Failed(String),
     /// An environment variable or a Consul key does not exist.
@@ -52,7 +55,7 @@ pub(super) struct Evaluator<'a> {
     fetched: &'a BTreeMap<Lookup, Json>,
     /// What only the template of a file has.
     file: Option<(&'a TemplateInputs<'a>, Patterns)>,
-    /// The result of each query for a list of services or keys, by its function and arguments.
+    /// The result of each query for a long list of services or keys, by its function and arguments.
     lists: BTreeMap<(&'static str, Vec<String>), TrackedValue<'a>>,
     budget: Budget,
     /// The variables in scope, innermost last.
@@ -83,7 +86,7 @@ impl<'a> Evaluator<'a> {
     }
 
     pub(super) fn evaluate(&mut self, nodes: &'a [Node]) -> Result<Output, EvalError> {
-        let dot = TrackedValue { missing: Some(MissingValue::Dot), ..TrackedValue::default() };
+        let dot = TrackedValue::absent(MissingValue::Dot);
         self.variables = vec![("$", dot.clone())];
         self.offset = 0;
         self.nodes(nodes, &dot)?;
@@ -132,7 +135,7 @@ impl<'a> Evaluator<'a> {
         }
         let text = item.text()?;
         self.write(&text)?;
-        for secret in item.is_secret.then_some(&text).into_iter().chain(item.sources()).filter(|it| !it.is_empty()) {
+        for secret in item.is_secret().then_some(&text).into_iter().chain(item.sources()).filter(|it| !it.is_empty()) {
             self.budget.keep(2 * size_of::<String>() + secret.len())?;
             self.output.secrets.push((**secret).to_owned());
         }
@@ -179,7 +182,7 @@ impl<'a> Evaluator<'a> {
         let scope_len = self.variables.len();
         for (key, value) in entries {
             let item = collection.child(value, "*");
-            self.budget.spend(key.len().unwrap_or(0) + item.field_path.len())?;
+            self.budget.spend(key.len().unwrap_or(0) + item.field_path().len())?;
             self.assign(source, &[&TrackedValue::plain(key), &item]);
             let flow = self.nodes(body, &item)?;
             self.variables.truncate(scope_len);
@@ -228,7 +231,7 @@ impl<'a> Evaluator<'a> {
         };
         self.budget.spend(self.variables.len())?;
         for name in &operand.fields {
-            if self.file.is_some() && matches!(item.missing, Some(MissingValue::Dot)) {
+            if self.file.is_some() && item.is_outside_of_blocks() {
                 return Err(format!("`.{name}` is outside of `range` and `with`").into());
             }
             item = self.child(&item, item.value.get(name), name)?;
@@ -247,7 +250,7 @@ impl<'a> Evaluator<'a> {
             return Err(parent.value.unsupported_field(name));
         }
         let item = parent.child(value.unwrap_or_default(), name);
-        self.budget.spend(item.field_path.len()).map(|()| item)
+        self.budget.spend(item.field_path().len()).map(|()| item)
     }
 
     fn call(
@@ -256,24 +259,23 @@ impl<'a> Evaluator<'a> {
         piped: Option<TrackedValue<'a>>,
         dot: &TrackedValue<'a>,
     ) -> Result<TrackedValue<'a>, EvalError> {
-        let name = call.function.name;
-        let mut arguments = Vec::new();
+        let kind = call.function.kind;
+        let mut arguments = Vec::with_capacity(call.arguments.len() + 1);
         for operand in &call.arguments {
             let item = self.operand(operand, dot)?;
-            if name == if item.value.is_truthy() { "or" } else { "and" } {
+            if kind == if item.value.is_truthy() { Kind::Or } else { Kind::And } {
                 return Ok(item);
             }
             arguments.push(item);
         }
         arguments.extend(piped);
-        let item = match name {
-            "and" | "or" => return Ok(arguments.pop().unwrap_or_default()),
-            "index" => return self.index(arguments),
-            "service" | "services" | "ls" | "tree" => return self.list(call, arguments),
-            _ if call.function.is_lookup() => self.read(call, arguments)?,
-            _ => self.compute(call, &arguments)?,
-        };
-        Ok(TrackedValue { reservation: Some(Rc::new(self.budget.reserve(item.size())?)), ..item })
+        match kind {
+            Kind::And | Kind::Or => Ok(arguments.pop().unwrap_or_default()),
+            Kind::Index => self.index(arguments),
+            Kind::List => self.list(call, arguments),
+            Kind::Key | Kind::Secret => Ok(self.read(call, arguments)?.reserved(&mut self.budget)?),
+            Kind::Inspect | Kind::Compute => Ok(self.compute(call, &arguments)?.reserved(&mut self.budget)?),
+        }
     }
 
     /// Queries the inputs for a list. A loop that repeats the query shares the result.
@@ -285,9 +287,11 @@ impl<'a> Evaluator<'a> {
             self.budget.spend(query_size)?;
             return Ok(item);
         }
-        let item = self.read(call, arguments)?;
-        self.budget.keep(query_size + item.size())?;
-        self.lists.insert(query, item.clone());
+        let item = self.read(call, arguments)?.reserved(&mut self.budget)?;
+        if item.value.len() >= Some(SHARED_LIST_MIN) {
+            self.budget.keep(query_size)?;
+            self.lists.insert(query, item.clone());
+        }
         Ok(item)
     }
 
@@ -302,34 +306,36 @@ impl<'a> Evaluator<'a> {
                 }
                 other => other.get(&segment),
             };
-            item = self.child(&item, element, if key.is_secret { "*" } else { &segment })?;
+            item = self.child(&item, element, if key.is_secret() { "*" } else { &segment })?;
         }
         Ok(item)
     }
 
     fn compute(&mut self, call: &Call, arguments: &[TrackedValue<'a>]) -> Result<TrackedValue<'a>, EvalError> {
         let function = call.function;
-        if !function.inspects_only() {
+        let inspects_only = function.kind == Kind::Inspect;
+        if !inspects_only {
             arguments.iter().try_for_each(TrackedValue::check_present)?;
         }
         let values: Vec<&Value<'a>> = arguments.iter().map(|item| &item.value).collect();
         if !matches!(function.name, "len" | "not") {
             self.budget.spend(values.iter().map(|value| value.size() + value.len().unwrap_or(0)).sum())?;
         }
-        let mut result = TrackedValue::plain(match &mut self.file {
+        let result = match &mut self.file {
             Some((_, patterns)) => file_functions::apply(function, &values, patterns, &mut self.budget)?,
             None => function.apply(&values, Dialect::Setting)?,
-        });
+        };
+        if inspects_only || !arguments.iter().any(TrackedValue::is_secret) {
+            return Ok(TrackedValue::plain(result));
+        }
         // Each part of a concatenated string may appear on its own, so redact the parts too.
-        let concatenates = function.name.starts_with("print") || function.name.ends_with("eplaceAll");
+        let concatenates = matches!(function.name, "print" | "printf" | "println" | "replaceAll" | "regexReplaceAll");
         let mut sources = Vec::new();
-        for item in arguments.iter().filter(|item| item.is_secret && !function.inspects_only()) {
-            result.is_secret = true;
+        for item in arguments.iter().filter(|item| item.is_secret()) {
             sources.extend(item.value.text().filter(|_| concatenates));
             sources.extend_from_slice(item.sources());
         }
-        result.derived_from = (!sources.is_empty()).then(|| sources.into());
-        Ok(result)
+        Ok(TrackedValue::sensitive(result, sources))
     }
 
     /// Calls a function that reads an external value, or the task's inputs.
@@ -340,19 +346,26 @@ impl<'a> Evaluator<'a> {
         self.budget.spend(texts.iter().map(|text| text.len()).sum())?;
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
         let target = texts.first().copied().unwrap_or_default().to_owned();
-        let hides_arguments = self.file.is_some() && arguments.iter().any(|item| item.is_secret);
+        let hides_arguments = self.file.is_some() && arguments.iter().any(TrackedValue::is_secret);
         let shown_target = || if hides_arguments { Text::Borrowed(REDACTED) } else { target.clone().into() };
         let values = self.fetched;
-        let require = |lookup: Lookup| values.get(&lookup).ok_or(EvalError::NeedsLookup(lookup));
+        let require = |lookup: Lookup| {
+            values.get(&lookup).ok_or_else(|| {
+                let secrets = arguments.iter().filter(|item| item.is_secret());
+                let texts =
+                    secrets.flat_map(|item| item.value.text().into_iter().chain(item.sources().iter().cloned()));
+                EvalError::NeedsLookup(lookup, texts.map(|text| text.to_string()).collect())
+            })
+        };
         let fetched_text = |lookup| require(lookup).map(|json| json.as_str().map_or_default(Value::from));
         let value = match (name, &self.file) {
             ("env" | "envOrDefault", _) => {
                 return Ok(match self.env.get(&target) {
-                    Some(value) => TrackedValue::sensitive(value.as_str()),
+                    Some(value) => TrackedValue::sensitive(value.as_str(), Vec::new()),
                     None => default.unwrap_or_else(|| TrackedValue::absent(MissingValue::Variable(shown_target()))),
                 });
             }
-            ("file", _) => return Ok(TrackedValue::sensitive(fetched_text(Lookup::File(target))?)),
+            ("file", _) => return Ok(TrackedValue::sensitive(fetched_text(Lookup::File(target))?, Vec::new())),
             ("secret", _) => {
                 let path = target.clone();
                 let lookup = if texts.len() == 1 {
@@ -361,7 +374,7 @@ impl<'a> Evaluator<'a> {
                     Lookup::SecretWrite(path, pairs(&texts[1..])?)
                 };
                 let secret = Value::from_json(&go_secret(require(lookup)?), Value::exact);
-                return Ok(TrackedValue { secret_path: Some(shown_target()), ..TrackedValue::sensitive(secret) });
+                return Ok(TrackedValue::from_vault(secret, shown_target()));
             }
             (_, Some((inputs, _))) => inputs.query(name, &texts).map_err(|error| {
                 if hides_arguments {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_cluster::collections::Collect as _;
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 
 use super::Dialect;
 use super::budget::{Budget, CLOCK_INTERVAL};
@@ -12,10 +12,13 @@ use super::functions::Function;
 use super::value::Value;
 
 /// The maximum size of a string that is split, parsed, escaped or searched for a pattern, which takes many times its size
-/// in memory or work. Consul's values are half as large.
-const PARSED_MAX: usize = 1 << 20;
-/// The number of compiled patterns that are kept. Each can take megabytes, and a template may compute them.
-const PATTERNS_MAX: usize = 32;
+/// in memory or work. Consul's values have the same limit.
+const PARSED_MAX: usize = 512 << 10;
+/// The number of compiled patterns that are kept. A template may compute them.
+const PATTERNS_MAX: usize = 16;
+/// The maximum size of a compiled pattern in bytes, and its number of groups. A search needs memory for their product.
+const COMPILED_MAX: usize = 1 << 20;
+const GROUPS_MAX: usize = 32;
 
 /// Compiles a regular expression in Go's syntax. The error must not quote it.
 pub type CompileRegexp = fn(&str) -> Result<Regex, Box<dyn std::error::Error>>;
@@ -37,6 +40,11 @@ impl Patterns {
                 self.compiled.pop_last();
             }
             let regex = (self.compile)(pattern).map_err(|error| format!("invalid regular expression: {error}"))?;
+            let limited =
+                RegexBuilder::new(regex.as_str()).size_limit(COMPILED_MAX).dfa_size_limit(COMPILED_MAX).build();
+            let regex = limited.ok().filter(|regex| regex.captures_len() <= GROUPS_MAX + 1).ok_or_else(|| {
+                format!("a regular expression is too large: use at most {GROUPS_MAX} groups, and fewer repetitions")
+            })?;
             self.compiled.insert(pattern.to_owned(), regex);
             budget.spend(CLOCK_INTERVAL)?;
         }
@@ -57,7 +65,7 @@ pub(super) fn apply<'a>(
         matches!(name, "split" | "parseJSON" | "toJSON" | "html" | "urlquery" | "regexMatch" | "regexReplaceAll");
     let size_max = if is_parsed { PARSED_MAX } else { Dialect::File.text_max() };
     if size > size_max {
-        return Err(format!("the arguments of `{name}` have more than {} MiB", size_max >> 20));
+        return Err(format!("the arguments of `{name}` have more than {} KiB", size_max >> 10));
     }
     let result = match (name, arguments) {
         ("contains", [item, collection]) | ("in", [collection, item]) => Some(contains(collection, item).into()),

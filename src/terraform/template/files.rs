@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::collections::Sort as _;
+use quorate_core::definition::spec::REDACTED;
 use quorate_core::definition::{FileTemplate, TaskSpec};
 use serde_json::Value;
 
 use super::budget::{Budget, CPU_TIME_MAX};
 use super::evaluate::{EvalError, Evaluator};
 use super::file_functions::{CompileRegexp, Patterns};
+use super::functions::Kind;
 use super::inputs::{Responses, TemplateInputs};
 use super::parse::{self, Call, Node, Operand};
 use super::{Dialect, FetchError, LOOKUPS_MAX, Lookup, RenderError, TextLocation};
@@ -49,7 +51,7 @@ impl<'a> ParsedFile<'a> {
 
     /// Whether the template calls a function that reads Vault, a file or the environment.
     pub fn reads_secrets(&self) -> bool {
-        parse::calls(&self.nodes).iter().any(|call| call.function.is_lookup() && !call.function.reads_inputs())
+        parse::calls(&self.nodes).iter().any(|call| call.function.kind == Kind::Secret)
     }
 
     /// Whether the template calls `secret`.
@@ -66,7 +68,7 @@ impl<'a> ParsedFile<'a> {
             if name.starts_with("regex") {
                 return Patterns::new(compile).get(call.first_literal()?, &mut Budget::for_setting()).err();
             }
-            if !call.function.reads_inputs() || call.is_piped && call.arguments.is_empty() {
+            if !matches!(call.function.kind, Kind::Key | Kind::List) || call.is_piped && call.arguments.is_empty() {
                 return None;
             }
             let constants: Vec<&str> = call.arguments.iter().map_while(Operand::literal).collect();
@@ -143,19 +145,37 @@ where
         let evaluate = move || evaluate_files(&evaluation.0, &evaluation.1, &evaluation.2, compile, CPU_TIME_MAX);
         match runtime::spawn_blocking(evaluate).await? {
             FileRound::Done(rendered) => return Ok(rendered),
-            FileRound::NeedsLookup(lookup, location) => {
-                let (lookup, value) =
-                    super::fetch_value(lookup, location, Dialect::File, super::FETCH_TIMEOUT, &fetch).await?;
+            FileRound::NeedsLookup(lookup, location, secrets) => {
+                let result = super::fetch_value(lookup, location, Dialect::File, super::FETCH_TIMEOUT, &fetch).await;
+                let (lookup, value) = result.map_err(|error| without_secrets(error, &secrets))?;
                 Arc::make_mut(&mut fetched).insert(lookup, value);
             }
         }
     }
 }
 
+/// Redacts the secrets from which a path was computed in the error about it.
+fn without_secrets(mut error: RenderError, secrets: &[String]) -> RenderError {
+    let redact = |text: &mut String| {
+        for secret in secrets.iter().map(|secret| secret.trim()).filter(|secret| !secret.is_empty()) {
+            *text = text.replace(secret, REDACTED).replace(&secret.escape_debug().to_string(), REDACTED);
+        }
+    };
+    if let RenderError::Fetch(_, _, cause) = &mut error {
+        redact(&mut cause.message);
+    }
+    if let RenderError::Fetch(_, lookup, _) | RenderError::TimedOut(_, lookup) = &mut error {
+        let (Lookup::Key(path) | Lookup::Secret(path) | Lookup::SecretWrite(path, _) | Lookup::File(path)) = lookup;
+        redact(path);
+    }
+    error
+}
+
 /// The result of one evaluation of a task's templates.
 pub(crate) enum FileRound {
     Done(RenderedFiles),
-    NeedsLookup(Lookup, TextLocation),
+    /// The next value to fetch, with the secrets from which its path was computed.
+    NeedsLookup(Lookup, TextLocation, Vec<String>),
 }
 
 /// Evaluates the templates with the values fetched so far, within `cpu_time`.
@@ -184,10 +204,12 @@ pub(crate) fn evaluate_files(
                 rendered.secrets.extend(output.secrets.iter().map(|secret| secret.trim().to_owned()));
                 continue;
             }
-            Err(EvalError::NeedsLookup(_)) if fetched.len() == LOOKUPS_MAX => {
+            Err(EvalError::NeedsLookup(..)) if fetched.len() == LOOKUPS_MAX => {
                 format!("the templates read more than {LOOKUPS_MAX} secrets and files")
             }
-            Err(EvalError::NeedsLookup(lookup)) => return Ok(FileRound::NeedsLookup(lookup, location(spec, template))),
+            Err(EvalError::NeedsLookup(lookup, secrets)) => {
+                return Ok(FileRound::NeedsLookup(lookup, location(spec, template), secrets));
+            }
             Err(EvalError::Failed(message) | EvalError::Missing(message)) => message,
         };
         return Err(failure(template, FileError::new(file.text, evaluator.offset(), message)));

@@ -9,67 +9,85 @@ use base64::engine::general_purpose::STANDARD;
 use super::Dialect;
 use super::value::{Text, Value};
 
-/// A template function's name and arity.
+/// A template function's name, kind and arity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Function {
     pub(super) name: &'static str,
+    pub(super) kind: Kind,
     min_args: usize,
     max_args: usize,
+}
+
+/// How a function is evaluated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    And,
+    Or,
+    Index,
+    /// Reads the environment, a file or Vault.
+    Secret,
+    /// Reads a key: from Consul for a setting, and from the task's inputs for a file.
+    Key,
+    /// Lists services, instances or keys from the task's inputs.
+    List,
+    /// Only inspects its arguments. They may be missing, and the result is not secret.
+    Inspect,
+    Compute,
 }
 
 const UNBOUNDED: usize = usize::MAX;
 
 /// The functions that read an external value, each with its minimum and maximum argument count.
-pub(super) const LOOKUP_FUNCTIONS: [(&str, usize, usize); 7] = [
-    ("env", 1, 1),
-    ("envOrDefault", 2, 2),
-    ("file", 1, 1),
-    ("key", 1, 1),
-    ("keyExists", 1, 1),
-    ("keyOrDefault", 2, 2),
-    ("secret", 1, UNBOUNDED),
+pub(super) const LOOKUP_FUNCTIONS: [(&str, Kind, usize, usize); 7] = [
+    ("env", Kind::Secret, 1, 1),
+    ("envOrDefault", Kind::Secret, 2, 2),
+    ("file", Kind::Secret, 1, 1),
+    ("key", Kind::Key, 1, 1),
+    ("keyExists", Kind::Key, 1, 1),
+    ("keyOrDefault", Kind::Key, 2, 2),
+    ("secret", Kind::Secret, 1, UNBOUNDED),
 ];
-const PURE_FUNCTIONS: [(&str, usize, usize); 26] = [
-    ("and", 1, UNBOUNDED),
-    ("or", 1, UNBOUNDED),
-    ("not", 1, 1),
-    ("eq", 2, UNBOUNDED),
-    ("ne", 2, 2),
-    ("lt", 2, 2),
-    ("le", 2, 2),
-    ("gt", 2, 2),
-    ("ge", 2, 2),
-    ("len", 1, 1),
-    ("index", 1, UNBOUNDED),
-    ("slice", 1, 3),
-    ("print", 0, UNBOUNDED),
-    ("printf", 1, UNBOUNDED),
-    ("println", 0, UNBOUNDED),
-    ("urlquery", 0, UNBOUNDED),
-    ("html", 0, UNBOUNDED),
-    ("trimSpace", 1, 1),
-    ("toLower", 1, 1),
-    ("toUpper", 1, 1),
-    ("base64Decode", 1, 1),
-    ("base64Encode", 1, 1),
-    ("parseJSON", 1, 1),
-    ("toJSON", 1, 1),
-    ("split", 2, 2),
-    ("join", 2, 2),
+const PURE_FUNCTIONS: [(&str, Kind, usize, usize); 26] = [
+    ("and", Kind::And, 1, UNBOUNDED),
+    ("or", Kind::Or, 1, UNBOUNDED),
+    ("not", Kind::Inspect, 1, 1),
+    ("eq", Kind::Inspect, 2, UNBOUNDED),
+    ("ne", Kind::Inspect, 2, 2),
+    ("lt", Kind::Inspect, 2, 2),
+    ("le", Kind::Inspect, 2, 2),
+    ("gt", Kind::Inspect, 2, 2),
+    ("ge", Kind::Inspect, 2, 2),
+    ("len", Kind::Inspect, 1, 1),
+    ("index", Kind::Index, 1, UNBOUNDED),
+    ("slice", Kind::Compute, 1, 3),
+    ("print", Kind::Compute, 0, UNBOUNDED),
+    ("printf", Kind::Compute, 1, UNBOUNDED),
+    ("println", Kind::Compute, 0, UNBOUNDED),
+    ("urlquery", Kind::Compute, 0, UNBOUNDED),
+    ("html", Kind::Compute, 0, UNBOUNDED),
+    ("trimSpace", Kind::Compute, 1, 1),
+    ("toLower", Kind::Compute, 1, 1),
+    ("toUpper", Kind::Compute, 1, 1),
+    ("base64Decode", Kind::Compute, 1, 1),
+    ("base64Encode", Kind::Compute, 1, 1),
+    ("parseJSON", Kind::Compute, 1, 1),
+    ("toJSON", Kind::Compute, 1, 1),
+    ("split", Kind::Compute, 2, 2),
+    ("join", Kind::Compute, 2, 2),
 ];
 /// The functions that only a file's template has. They must not make any other string a template.
-const FILE_FUNCTIONS: [(&str, usize, usize); 11] = [
-    ("service", 1, UNBOUNDED),
-    ("services", 0, 1),
-    ("ls", 1, 1),
-    ("tree", 1, 1),
-    ("contains", 2, 2),
-    ("in", 2, 2),
-    ("regexMatch", 2, 2),
-    ("regexReplaceAll", 3, 3),
-    ("replaceAll", 3, 3),
-    ("byTag", 1, 1),
-    ("byKey", 1, 1),
+const FILE_FUNCTIONS: [(&str, Kind, usize, usize); 11] = [
+    ("service", Kind::List, 1, UNBOUNDED),
+    ("services", Kind::List, 0, 1),
+    ("ls", Kind::List, 1, 1),
+    ("tree", Kind::List, 1, 1),
+    ("contains", Kind::Inspect, 2, 2),
+    ("in", Kind::Inspect, 2, 2),
+    ("regexMatch", Kind::Inspect, 2, 2),
+    ("regexReplaceAll", Kind::Compute, 3, 3),
+    ("replaceAll", Kind::Compute, 3, 3),
+    ("byTag", Kind::Compute, 1, 1),
+    ("byKey", Kind::Compute, 1, 1),
 ];
 
 impl Function {
@@ -78,7 +96,7 @@ impl Function {
         let functions = || LOOKUP_FUNCTIONS.iter().chain(&PURE_FUNCTIONS).chain(file_functions);
         functions()
             .find(|(candidate, ..)| *candidate == name)
-            .map(|&(name, min_args, max_args)| Self { name, min_args, max_args })
+            .map(|&(name, kind, min_args, max_args)| Self { name, kind, min_args, max_args })
             .ok_or_else(|| {
                 let names: Vec<&str> = functions().map(|(name, ..)| *name).collect();
                 format!(
@@ -90,22 +108,11 @@ impl Function {
 
     /// Whether the function reads the environment, a file, Consul or Vault.
     pub(super) fn is_lookup(self) -> bool {
-        LOOKUP_FUNCTIONS.iter().any(|(name, ..)| *name == self.name)
-    }
-
-    /// Whether the function reads the task's inputs, if a file's template calls it.
-    pub(super) fn reads_inputs(self) -> bool {
-        matches!(self.name, "service" | "services" | "ls" | "tree" | "key" | "keyExists" | "keyOrDefault")
-    }
-
-    /// Whether the function only inspects its arguments. The arguments may then be missing, and the result is not
-    /// secret.
-    pub(super) fn inspects_only(self) -> bool {
-        matches!(self.name, "not" | "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "len" | "contains" | "in" | "regexMatch")
+        matches!(self.kind, Kind::Secret | Kind::Key)
     }
 
     pub(super) fn check_arguments(self, count: usize) -> Result<(), String> {
-        let Self { name, min_args, max_args } = self;
+        let Self { name, min_args, max_args, .. } = self;
         match count {
             _ if count < min_args => Err(format!("`{name}` needs {min_args} argument(s) but got {count}")),
             _ if count > max_args => Err(format!("`{name}` takes {max_args} argument(s) but got {count}")),

@@ -2,6 +2,7 @@
 //!
 //! Data that no block selects is unknown, not empty, so a query for it is an error that shows the block to add.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use super::value::Value;
 
 /// The maximum length of a service name that templates see.
 const NAME_MAX: usize = 128;
+const NAME_RULE: &str = "a name must have 1 to 128 ASCII letters, digits, - and _";
 /// The number of hidden services and instances that the warnings name.
 const WARNINGS_MAX: usize = 10;
 const PASSING: &str = "passing";
@@ -43,7 +45,7 @@ pub(super) struct TemplateInputs<'a> {
 #[derive(Default)]
 struct Datacenter<'a> {
     /// Keyed by the lowercase name.
-    services: BTreeMap<String, Service<'a>>,
+    services: BTreeMap<Cow<'a, str>, Service<'a>>,
     /// The `regexp` of each `services` block.
     patterns: Vec<Regex>,
     /// Whether a block finds services in Consul by a regexp, which omits those without a passing instance.
@@ -103,7 +105,9 @@ impl<'a> TemplateInputs<'a> {
         }
         for service in inputs.datacenters.values_mut().flat_map(|datacenter| datacenter.services.values_mut()) {
             let identity = |it: &&'a Instance| (&it.node, &it.id, &it.namespace, &it.node_datacenter);
-            service.instances.stable_sort_by_key(identity);
+            if !service.instances.is_sorted_by_key(identity) {
+                service.instances.stable_sort_by_key(identity);
+            }
             service.instances.dedup_by_key(|instance| identity(instance));
         }
         Ok(inputs)
@@ -138,18 +142,18 @@ impl<'a> TemplateInputs<'a> {
     }
 
     fn add_instances(&mut self, datacenter: &str, instances: &'a [Instance]) {
-        let has_safe_address =
-            |it: &&Instance| it.address.bytes().all(|byte| is_name_byte(byte) || b".:/".contains(&byte));
-        for instance in instances.iter().filter(|instance| !has_safe_address(instance)) {
-            let [id, service] = [&instance.id, &instance.name].map(|name| abbreviate(name, NAME_MAX));
-            self.hidden.insert(format!(
-                "templates do not see instance {id:?} of service {service:?}: an address may have only ASCII letters, \
-                 digits and - _ . : /"
-            ));
-        }
-        for same_service in instances.chunk_by(|a, b| a.name == b.name) {
-            if let Some(service) = self.service_mut(datacenter, &same_service[0].name) {
-                service.instances.extend(same_service.iter().filter(has_safe_address));
+        for instance in instances {
+            let has_safe_address =
+                instance.address.bytes().all(|byte| is_name_byte(byte) || matches!(byte, b'.' | b':' | b'/'));
+            let Some(service) = self.service_mut(datacenter, &instance.name) else { continue };
+            if has_safe_address {
+                service.instances.push(instance);
+            } else {
+                let (id, name) = (abbreviate(&instance.id, NAME_MAX), &instance.name);
+                self.hidden.insert(format!(
+                    "templates do not see instance {id:?} of service {name:?}: an address may have only ASCII letters, \
+                     digits and - _ . : /"
+                ));
             }
         }
     }
@@ -164,7 +168,7 @@ impl<'a> TemplateInputs<'a> {
             self.hidden.insert(format!("templates do not see service {:?}: {NAME_RULE}", abbreviate(name, NAME_MAX)));
             return None;
         }
-        let service = self.datacenter_mut(datacenter).services.entry(name.to_ascii_lowercase()).or_default();
+        let service = self.datacenter_mut(datacenter).services.entry(lowercase(name)).or_default();
         // Of several spellings, this prefers the lowercase one.
         service.name = service.name.max(name);
         Some(service)
@@ -177,7 +181,7 @@ impl<'a> TemplateInputs<'a> {
         self.hidden.iter().take(WARNINGS_MAX).cloned().chain(summary).collect()
     }
 
-    /// Evaluates a function that [reads the inputs](super::functions::Function::reads_inputs). The key functions return
+    /// Evaluates a function that reads a key or a list. The key functions return
     /// the value, or `Null` for a missing key. The error may quote the arguments.
     pub(super) fn query(&self, function: &str, arguments: &[&str]) -> Result<Value<'a>, String> {
         let first = arguments.first().copied().unwrap_or_default();
@@ -225,9 +229,9 @@ impl<'a> TemplateInputs<'a> {
         datacenter_name: &str,
         needs_other_statuses: bool,
     ) -> Result<Option<&Service<'a>>, String> {
-        let lowercase = name.to_ascii_lowercase();
+        let lowercase = lowercase(name);
         let datacenter = self.datacenters.get(&datacenter_name.to_ascii_lowercase());
-        let service = datacenter.and_then(|datacenter| datacenter.services.get(&lowercase));
+        let service = datacenter.and_then(|datacenter| datacenter.services.get(&*lowercase));
         let matches = |name: &str| datacenter.is_some_and(|it| it.patterns.iter().any(|regex| regex.is_match(name)));
         let is_selected = match service {
             _ if needs_other_statuses => service.is_some_and(|service| service.has_other_statuses),
@@ -321,14 +325,16 @@ impl<'a> Service<'a> {
     }
 }
 
-const NAME_RULE: &str = "a name must have 1 to 128 ASCII letters, digits, - and _";
-
 fn is_name_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-_".contains(&byte)
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')
 }
 
 fn is_safe_name(name: &str) -> bool {
     (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(is_name_byte)
+}
+
+fn lowercase(name: &str) -> Cow<'_, str> {
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) { name.to_ascii_lowercase().into() } else { name.into() }
 }
 
 fn key_path(path: &str) -> Result<&str, String> {

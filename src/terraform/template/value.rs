@@ -1,7 +1,7 @@
 //! The values in a template. They borrow or share their data, so a copy costs the same at any size.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -202,7 +202,10 @@ impl<'a> Value<'a> {
                 Self::Text(Text::Shared(text)) => size_of::<Self>() + text.len(),
                 Self::List(items) => items.iter().map(Self::size).sum(),
                 Self::Map(entries) | Self::Groups(entries) => {
-                    entries.iter().map(|(key, value)| 4 * size_of::<String>() + key.len() + value.size()).sum()
+                    // A node has room for eleven entries.
+                    let entry_size = size_of::<(String, Self)>();
+                    12 * entry_size
+                        + entries.iter().map(|(key, value)| 2 * entry_size + key.len() + value.size()).sum::<usize>()
                 }
                 Self::Record(fields) => fields.iter().map(|(_, value)| value.size()).sum(),
                 _ => 0,
@@ -245,10 +248,7 @@ fn instance_field<'a>(instance: &'a Instance, name: &str) -> Option<Value<'a>> {
     Some(match name {
         "Address" => instance.address.as_str().into(),
         "Port" => u64::from(instance.port).into(),
-        "Endpoint" => match instance.address.parse() {
-            Ok(ip) if instance.port != 0 => SocketAddr::new(ip, instance.port).to_string().into(),
-            _ => "".into(),
-        },
+        "Endpoint" => endpoint(instance).into(),
         "ID" => instance.id.as_str().into(),
         "Name" => instance.name.as_str().into(),
         "Tags" => instance.tags.iter().map(String::as_str).collect(),
@@ -261,6 +261,16 @@ fn instance_field<'a>(instance: &'a Instance, name: &str) -> Option<Value<'a>> {
         "NodeTaggedAddresses" => Value::Meta(&instance.node_tagged_addresses),
         _ => return None,
     })
+}
+
+/// Returns an instance's IP address and port, or an empty string if it has none that a proxy could connect to.
+fn endpoint(Instance { address, port, .. }: &Instance) -> String {
+    match address.parse::<IpAddr>() {
+        Ok(ip) if *port == 0 || ip.to_canonical() == Ipv4Addr::BROADCAST => String::new(),
+        Ok(IpAddr::V4(_)) => [address, ":", &port.to_string()].concat(),
+        Ok(IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
+        Err(_) => String::new(),
+    }
 }
 
 /// Formats a number like Go's `%v`.

@@ -131,8 +131,10 @@ fn a_file_keeps_its_mode_unless_the_block_has_one() {
 #[test]
 fn a_link_stays_and_only_a_regular_file_is_replaced() {
     let task = Task::new(&["enabled"]);
-    fs::write(task.path("available"), "old").unwrap();
     symlink("available", task.path("enabled")).unwrap();
+    task.write(&["rejected"]).unwrap();
+    task.fail();
+    task.succeed(&["old"]);
     task.succeed(&["new"]);
     assert!(task.path("enabled").is_symlink());
     assert_eq!(fs::read_to_string(task.path("available")).unwrap(), "new");

@@ -57,7 +57,7 @@ impl Task {
         let env = BTreeMap::from([("PASSWORD".to_owned(), "hunter2".to_owned())]);
         match evaluate_files(&self.inputs(text), &env, &BTreeMap::new(), COMPILE, cpu_time) {
             Ok(FileRound::Done(rendered)) => Ok(rendered),
-            Ok(FileRound::NeedsLookup(lookup, _)) => panic!("{lookup}"),
+            Ok(FileRound::NeedsLookup(lookup, ..)) => panic!("{lookup}"),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -127,6 +127,15 @@ fn instances_are_sorted_by_node_and_id_and_selected_by_tag() {
         (r#"{{ len (service "web" | byTag).red }}"#, "0"),
         (r#"{{ range service "wiki" }}x{{ else }}none{{ end }}"#, "none"),
     ]);
+}
+
+#[test]
+fn an_endpoint_needs_a_port_and_an_address_that_a_proxy_can_parse() {
+    let addresses = ["010.0.0.1", "999.1.1.1", "1:2:3", "255.255.255.255", "::ffff:255.255.255.255", ""];
+    let mut instances = Vec::from(addresses.map(|address| instance(address, "web-1", address, "")));
+    instances.push(Instance { port: 0, ..instance("n", "web-2", "10.0.0.1", "") });
+    let text = r#"{{ range service "web" }}{{ .Endpoint }},{{ end }}"#;
+    Task::default().named(query("web"), instances).assert_renders(&[(text, ",,,,,,,")]);
 }
 
 #[test]
@@ -281,7 +290,9 @@ fn work_output_and_memory_are_limited() {
     task.assert_fails(&[
         (&format!("{large}{{{{ range 3 }}}}{{{{ $m }}}}{{{{ end }}}}"), "longer than 16 MiB"),
         (&format!("{large}{{{{ print $m $m $m }}}}"), "more than 16 MiB"),
-        (&format!("{large}{{{{ split \"\" $m }}}}"), "more than 1 MiB"),
+        (&format!("{large}{{{{ split \"\" $m }}}}"), "more than 512 KiB"),
+        (&format!(r#"{{{{ regexReplaceAll "{}" "$1" "a" }}}}"#, "(a?)".repeat(33)), "at most 32 groups"),
+        (r#"{{ regexMatch `\pL{200}` "a" }}"#, "is too large"),
         (&format!("{megabyte}{{{{ replaceAll \"x\" $m $m }}}}"), "longer than 16 MiB"),
         (&format!("{large}{}", "{{ $a := print $m }}".repeat(20)), "need more than 128 MiB"),
     ]);
@@ -298,6 +309,17 @@ fn a_secret_is_tracked_and_never_quoted() {
     for function in ["service", "key", "ls", "env"] {
         let error = task.render(&format!(r#"{{{{ {function} (env "PASSWORD") }}}}"#)).unwrap_err();
         assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_secret_in_a_path_is_not_in_the_error_about_it() {
+    let env = Arc::new(BTreeMap::from([("PASSWORD".to_owned(), "hunter2".to_owned())]));
+    for text in [r#"{{ file (env "PASSWORD") }}"#, r#"{{ secret (print "kv/" (env "PASSWORD")) }}"#] {
+        let fetch = async |_| Err(FetchError::from("no secret at kv/data/hunter2".to_owned()));
+        let error =
+            render_files(Task::default().inputs(text), env.clone(), COMPILE, fetch).await.unwrap_err().to_string();
+        assert!(error.contains(REDACTED) && !error.contains("hunter2"), "{error}");
     }
 }
 
