@@ -213,7 +213,8 @@ fn a_definition_that_is_shown_as_hcl_reads_back_unchanged() {
     for text in texts {
         tasks.push(json!({"name": "t", "description": text, "command": ["echo", text, text],
             "condition": {"services": {"regexp": "", "cts_user_defined_meta": {"a.b/c": text, "for": text}}}}));
-        tasks.push(json!({"name": "t", "template": [{"contents": text, "destination": "/a"}, {"contents": "", "destination": "/b"}]}));
+        tasks.push(json!({"name": "t",
+            "template": [{"contents": text, "destination": "/a"}, {"contents": "", "destination": "/b"}]}));
         let string = json!(text).to_string().replace("${", "$${").replace("%{", "%%{").replace("\\b", "");
         tasks.push(json!({"name": "t", "module": REMOTE_MODULE,
             "variables": {"list": format!("[\n{string}]"), "string": string, "template": "{{ env \"A\" }}"}}));

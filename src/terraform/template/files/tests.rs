@@ -244,9 +244,10 @@ fn keys_are_listed_relative_to_their_prefix() {
     let task = Task::default().keys("lb", true, &pairs);
     task.assert_renders(&[
         (r#"{{ range ls "/lb" }}{{ .Key }}={{ .Value }} {{ end }}"#, "blank= max=9 "),
-        (r#"{{ range tree "lb/" }}{{ .Key }}@{{ .Path }} {{ end }}"#, "blank@lb/blank max@lb/max site/a/host@lb/site/a/host "),
-        (r#"{{ range $k, $all := tree "lb" | byKey }}{{ $k }}:{{ range $all }}{{ .Key }}{{ end }}{{ end }}"#, "site:a/host"),
-        (r#"{{ key "/lb/max" }} {{ keyOrDefault "lb/blank" "1" }} {{ keyExists "lb/blank" }} {{ or (key "lb/no") 2 }}"#, "9 1 true 2"),
+        (r#"{{ range tree "lb/site/" }}{{ .Key }}@{{ .Path }} {{ end }}"#, "a/host@lb/site/a/host "),
+        (r#"{{ range $k, $v := tree "lb" | byKey }}{{ $k }}:{{ (index $v 0).Key }}{{ end }}"#, "site:a/host"),
+        (r#"{{ key "/lb/max" }} {{ keyOrDefault "lb/blank" "1" }}"#, "9 1"),
+        (r#"{{ keyExists "lb/blank" }} {{ or (key "lb/no") 2 }}"#, "true 2"),
     ]);
     task.assert_fails(&[(r#"{{ key "lb/no" }}"#, r#"there is no key "lb/no""#)]);
 }
@@ -289,7 +290,7 @@ fn work_output_and_memory_are_limited() {
     let large = format!("{megabyte}{{{{ $m = print $m $m $m $m $m $m $m $m }}}}");
     task.assert_fails(&[
         (&format!("{large}{{{{ range 3 }}}}{{{{ $m }}}}{{{{ end }}}}"), "longer than 16 MiB"),
-        (&format!("{large}{{{{ print $m $m $m }}}}"), "more than 16 MiB"),
+        (&format!("{large}{{{{ print $m $m $m }}}}"), "more than 16384 KiB"),
         (&format!("{large}{{{{ split \"\" $m }}}}"), "more than 512 KiB"),
         (&format!(r#"{{{{ regexReplaceAll "{}" "$1" "a" }}}}"#, "(a?)".repeat(33)), "at most 32 groups"),
         (r#"{{ regexMatch `\pL{200}` "a" }}"#, "is too large"),
