@@ -1,4 +1,4 @@
-# Multi-stage build: compiles the agent and guardian, then copies both binaries into one directory. To override the base images, see docker-compose.yml.
+# Multi-stage build: compiles the binaries, then copies them into one directory. To override the base images, see docker-compose.yml.
 ARG BUILD_IMAGE=rust:1.100-slim-bookworm
 ARG RUN_IMAGE=debian:bookworm-slim
 
@@ -11,7 +11,7 @@ RUN cargo build --release --locked --bins --config 'profile.release.strip=true'
 FROM ${RUN_IMAGE}
 # For downloading Terraform, providers and modules.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates git && rm -rf /var/lib/apt/lists/*
-COPY --from=build /src/target/release/quorate /src/target/release/quorate-guardian /usr/local/bin/
+COPY --from=build /src/target/release/quorate /src/target/release/quorate-guardian /src/target/release/quorate-haproxy /usr/local/bin/
 WORKDIR /quorate
 VOLUME /quorate/data
 # Without a data_dir, the agent links its default data directory to this volume.

@@ -261,7 +261,7 @@ fn defined_type(line: &str) -> Option<&str> {
 #[test]
 fn the_pure_modules_are_pure() {
     let mut wrong = Vec::new();
-    for module in ["src/cluster", "src/core", "proto/src"] {
+    for module in ["src/cluster", "src/core", "src/haproxy/plan", "proto/src"] {
         for (file, line, text) in lines_of(module) {
             let code = text.split("//").next().unwrap_or_default();
             if let Some(word) = IMPURE.iter().find(|word| code.contains(**word)) {

@@ -1,4 +1,4 @@
-# The release image: the two binaries, a user, and the build machine's CA certificates. If the binaries are not
+# The release image: the binaries, a user, and the build machine's CA certificates. If the binaries are not
 # static (scripts/package without a target), it also has their C library.
 # Build it with scripts/package, which creates the directory rootfs; `docker build` alone fails.
 #

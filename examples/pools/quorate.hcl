@@ -32,7 +32,7 @@ target "haproxy" {
 task {
   name = "balancer"
 
-  # Here HAProxy is on the agents' machine, with deploy/haproxy/quorate-haproxy on the PATH. For another machine, replace
+  # Here HAProxy is on the agents' machine, with quorate-haproxy on the PATH. For another machine, replace
   # the second line with the `ssh` command of docs/haproxy.md.
   command = [
     "./filter-by-tag", "web/active-color",

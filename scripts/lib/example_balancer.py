@@ -4,7 +4,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from .isolated import REPO, start
+from .isolated import beside_quorate, start
 
 SOCKET = "haproxy.sock"
 # The bit of srv_admin_state that `disable server` sets.
@@ -13,7 +13,7 @@ DISABLED = 0x01
 
 def install_script(work: Path) -> None:
     """Puts quorate-haproxy on the PATH that `isolate` has set."""
-    (work / "found/quorate-haproxy").symlink_to(REPO / "deploy/haproxy/quorate-haproxy")
+    (work / "found/quorate-haproxy").symlink_to(beside_quorate(work, "quorate-haproxy"))
 
 
 def start_balancer(work: Path) -> subprocess.Popen[bytes]:

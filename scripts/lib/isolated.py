@@ -43,6 +43,11 @@ def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path
     sys.exit(status)
 
 
+def beside_quorate(work: Path, name: str) -> Path:
+    """Another binary of the build whose `quorate` was found by `isolate`."""
+    return (work / "found/quorate").resolve().with_name(name)
+
+
 def start(work: Path, *words: str) -> subprocess.Popen[bytes]:
     """Starts a server, with its output in a file."""
     with (work / f"{words[0]}.log").open("ab") as log:

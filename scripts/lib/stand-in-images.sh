@@ -51,7 +51,7 @@ use_stand_in_images() {
     tar -C "$root" -c . | docker import - "$QUORATE_RUN_IMAGE" >/dev/null
 
     mkdir "$root/prebuilt"
-    for program in "$binary" "${binary%/*}/quorate-guardian"; do strip -o "$root/prebuilt/${program##*/}" "$program"; done
+    for program in "$binary" "${binary%/*}"/quorate-{guardian,haproxy}; do strip -o "$root/prebuilt/${program##*/}" "$program"; done
     install /dev/stdin "$root/usr/bin/cargo" <<<$'#!/bin/sh\nmkdir -p target && ln -s /prebuilt target/release'
     tar -C "$root" --exclude=./packages -c . | docker import - "$QUORATE_BUILD_IMAGE" >/dev/null
 }

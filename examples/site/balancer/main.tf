@@ -1,4 +1,4 @@
-# Configures the instances as HAProxy backend servers, with deploy/haproxy/quorate-haproxy on the PATH.
+# Configures the instances as HAProxy backend servers, with quorate-haproxy on the PATH.
 # $SITE is the directory that has HAProxy's files.
 
 variable "services" {

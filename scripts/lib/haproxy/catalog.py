@@ -234,8 +234,8 @@ def report_requests() -> None:
     print(f"{TOTALS['ok']} requests succeeded, and {TOTALS['closed']} failed because a reload closed their connection")
 
 
-def run(page: Path, script: Path) -> None:
-    site = CatalogSite(isolate_catalog(), page, script)
+def run(page: Path) -> None:
+    site = CatalogSite(isolate_catalog(), page)
     follow_page(site)
     delete_backend(site)
     grow(site)

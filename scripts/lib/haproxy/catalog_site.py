@@ -108,12 +108,10 @@ def isolate_catalog() -> Path:
 class CatalogSite:
     """What the page assumes: empty machines, a Consul with ACLs, and web servers at 10.0.1.0/24."""
 
-    def __init__(self, work: Path, page: Path, script: Path) -> None:
+    def __init__(self, work: Path, page: Path) -> None:
         self.commands = {heading: "".join(blocks) for heading, blocks in sections(str(page), "sh").items()}
         ConsulAcls().deny_anonymous_reads()
         self.consul = Api("127.0.0.1:8500", ConsulAcls.MANAGEMENT_TOKEN)
-        Path("deploy/haproxy").mkdir(parents=True)
-        Path("deploy/haproxy/quorate-haproxy").symlink_to(script)
         self.agents = [Host(number, ["consul"]) for number in (1, 2, 3)]
         # A failover on a busy machine would add logins.
         calm = hcl({"high_availability": {"cluster": {"gossip": {"profile": "calm"}}}})

@@ -7,7 +7,7 @@ from typing import Any
 
 from ..harness import Api, Server, hcl, membership, until
 from ..hosts import WORKSTATION, Host, create_network
-from ..isolated import REPO, check, isolate, run, wait_until
+from ..isolated import REPO, beside_quorate, check, isolate, run, wait_until
 from ..readme import execute, sections
 from .master import LIMIT, Master
 from .traffic import WebServer, sample
@@ -125,7 +125,7 @@ class Site:
         words = ["consul", "agent", "-dev", "-log-level=warn", "-bind=127.0.0.1", f"-client=127.0.0.1 {WORKSTATION}"]
         self.consul = Server(work / "consul", words, CONSUL.address)
         # The agent looks for its guardian in its own directory.
-        (work / "found/quorate-guardian").symlink_to((work / "found/quorate").resolve().with_name("quorate-guardian"))
+        (work / "found/quorate-guardian").symlink_to(beside_quorate(work, "quorate-guardian"))
         self.agents = [Host(number, ["quorate", "quorate-guardian"]) for number in (2, 3, 4)]
         key = run("quorate", "keygen").strip()
         for host in self.agents:

@@ -1,14 +1,11 @@
 """Backends for which quorate-haproxy warns, or sends no `add server`."""
 
-import runpy
-
 from ..isolated import check
 from .script import BACKEND, FILE, HOME, MAIN, Result, ScriptChecks, call, names, pool_of, saved
 
 # HAProxy 3.4.0 crashes at startup if the external check is a backend's only type of check.
 EXTERNAL = b"    option httpchk\n    option\texternal-check # a program\n    external-check command /bin/true\n"
 CHECK = b"    default-server check\n"
-LIMITS = ("minconn", "maxconn")
 
 
 def use_external_check(checks: ScriptChecks) -> None:
@@ -68,24 +65,18 @@ def use_many_options(checks: ScriptChecks) -> None:
 
 
 def use_connection_limits(checks: ScriptChecks) -> None:
-    """Current releases derive the other limit themselves, so only the script's words show that old ones get it."""
-    backend_file = runpy.run_path(str(HOME / "quorate-haproxy"))["BackendFile"]
-    for line, implied, limit in [
-        ("maxconn 9 inter 1s maxconn '7'", {"minconn": "7"}, "7"),
-        ("minconn 0 maxconn 7", {"minconn": "7"}, "7"),
-        ("minconn 2 maxconn 7", {}, "7"),
-        ("minconn 9 maxconn 7", {"maxconn": "9"}, "9"),
-        ("minconn 9", {"maxconn": "9"}, "9"),
-        ("maxconn 0", {}, ""),
-    ]:
+    for line, limit in {
+        "maxconn 9 inter 1s maxconn '7'": "7",
+        "minconn 0 maxconn 7": "7",
+        "minconn 2 maxconn 7": "7",
+        "minconn 9 maxconn 7": "9",
+        "minconn 9": "9",
+        "maxconn 0": "",
+    }.items():
         checks.reset(f"    default-server {line}\n".encode())
-        with backend_file(FILE.parent, "web") as file:
-            file.read(is_generated=False)
-            _, words = file.server_options()
-        added = {name: value for name, value in zip(words[::2], words[1::2], strict=True) if name in LIMITS}
         result = call(pool_of(1))
         limits = [row["slim"] for row in checks.master.statistics().values()]
-        check((added, limits) == (implied, [limit]), f"script: `{line}` implies {implied}", (added, limits, result))
+        check(limits == [limit], f"script: `{line}` gives the limit {limit!r}", (limits, result))
 
 
 def run(checks: ScriptChecks) -> None:

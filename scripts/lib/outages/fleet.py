@@ -6,7 +6,6 @@ import statistics
 from ..haproxy.catalog import Changes, follow_page, grow
 from ..haproxy.catalog_site import PAGE, CatalogSite, isolate_catalog
 from ..haproxy.traffic import TOTALS
-from ..harness import REPO
 from ..trials import Sample, Table
 from .launch import in_process
 
@@ -17,7 +16,7 @@ def table(_: argparse.Namespace) -> Table:
 
 
 def measure(_: argparse.Namespace) -> Sample:
-    site = CatalogSite(isolate_catalog(), PAGE, REPO / "deploy/haproxy/quorate-haproxy")
+    site = CatalogSite(isolate_catalog(), PAGE)
     follow_page(site)
     grow(site)
     TOTALS.clear()

@@ -1,0 +1,114 @@
+//! The services of a call of `@all`, and which of them need a reload.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::input::{Input, Instance, Pool};
+use super::service::{Draft, Problem, Service};
+use super::text::{quoted, summarize};
+use crate::options::ALL;
+
+/// A draft that needs a reload.
+#[derive(Debug)]
+pub(crate) struct Pending<'a> {
+    /// The position of its service.
+    pub(crate) service: usize,
+    pub(crate) draft: Draft<'a>,
+    /// The name to report if HAProxy rejects the draft: that of the template, if the service works without the draft.
+    pub(crate) subject: String,
+}
+
+/// What the running HAProxy has, after the pools were updated.
+#[derive(Debug, Default)]
+pub(crate) struct Running {
+    pub(crate) backends: BTreeSet<String>,
+    /// The errors of each service, by its position.
+    pub(crate) errors: BTreeMap<usize, Vec<String>>,
+}
+
+/// Groups the instances by service, and adds the services that only have one of these files. Each name is spelled as the
+/// instances do.
+pub(crate) fn group<'a>(input: &'a Input, files: &'a [String]) -> Result<Vec<(&'a str, Vec<&'a Instance>)>, String> {
+    let mut services = BTreeMap::<String, (&str, Vec<&Instance>)>::new();
+    for instance in &input.instances {
+        let Some(name) = instance.service.as_deref() else {
+            let key = quoted(&instance.key);
+            return Err(format!("instance {key} has no \"name\", which {ALL} needs. Send the name of its service"));
+        };
+        // Unicode has other letters whose lower case is ASCII.
+        let key = if name.is_ascii() { name.to_ascii_lowercase() } else { name.to_owned() };
+        let (spelling, instances) = services.entry(key).or_insert((name, Vec::new()));
+        *spelling = name.min(spelling);
+        instances.push(instance);
+    }
+    for name in files.iter().filter_map(|file| file.strip_circumfix("svc.", ".cfg")) {
+        if name == name.to_ascii_lowercase() {
+            services.entry(name.to_owned()).or_insert((name, Vec::new()));
+        }
+    }
+    for (_, instances) in services.values_mut() {
+        instances.sort_unstable_by_key(|instance| &instance.key);
+    }
+    Ok(services.into_values().collect())
+}
+
+/// Takes the drafts that need a reload from their services. `stale` has the backends that an interrupted reload may have
+/// left in HAProxy.
+pub(crate) fn take_pending<'a>(
+    services: &mut [Service<'a>],
+    running: &Running,
+    stale: &BTreeSet<String>,
+    problems: &mut Vec<Problem>,
+) -> Vec<Pending<'a>> {
+    let mut pending = Vec::new();
+    for (index, service) in services.iter_mut().enumerate() {
+        let Some(draft) = service.draft.take() else { continue };
+        let is_running = running.backends.contains(&service.backend_name);
+        if service.current.is_none() && is_running && !stale.contains(&service.backend_name) {
+            problems.push(service.problem(format!(
+                "HAProxy has a backend {} without a generated file. Rename either, or reload HAProxy if you have \
+                 deleted that backend",
+                service.backend_name
+            )));
+            continue;
+        }
+        let mut works = is_running && draft.template.name == service.header.template;
+        if let Some(current) = &mut service.current
+            && current.backend.previous.is_empty()
+            && running.errors.get(&index).is_some_and(|errors| !errors.is_empty())
+        {
+            // HAProxy checks `default-server` only with a server, so it might not start with this pool in the file.
+            current.set_pool(Pool::new());
+            works = false;
+        }
+        if !works || !service.has_text_of(&draft.backend) {
+            let subject = if works { draft.template.path.display().to_string() } else { service.name.clone() };
+            pending.push(Pending { service: index, draft, subject });
+        }
+    }
+    pending
+}
+
+/// Returns one reason for each subject.
+pub(crate) fn reasons(problems: Vec<Problem>) -> BTreeMap<String, String> {
+    let mut by_subject = BTreeMap::<String, Vec<String>>::new();
+    for Problem { subject, reason } in problems {
+        by_subject.entry(subject).or_default().push(reason);
+    }
+    by_subject.into_iter().filter_map(|(subject, reasons)| Some((subject, summarize(&reasons, "errors")?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::input::tests::input_of;
+
+    #[test]
+    fn services_are_grouped_without_case_and_files_add_those_that_are_gone() {
+        let input = input_of(["web", "WEB", "\u{212a}ey", "key"].map(|name| json!({"name": name})));
+        let files = ["svc.web.cfg", "svc.old.cfg", "svc.Upper.cfg", "own.cfg", "svc.cfg"].map(str::to_owned);
+        let groups: Vec<_> = group(&input, &files).unwrap().into_iter().map(|(name, all)| (name, all.len())).collect();
+        assert_eq!(groups, [("key", 1), ("old", 0), ("WEB", 2), ("\u{212a}ey", 1)]);
+    }
+}
