@@ -1,20 +1,24 @@
 //! A call of `@all`. It updates the pools first, so that no template can delay a removal, and then reloads for the rest.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use crate::Output;
 use crate::error::Error;
 use crate::host::clock::{Deadline, unix_seconds};
-use crate::host::files;
 use crate::host::loader::Loader;
 use crate::host::master::{Master, Worker};
+use crate::host::store::Store;
 use crate::host::update::Update;
-use crate::host::user_id;
+use crate::host::{check, files, other_files, readiness, user_id};
 use crate::options::{ALL, Options};
 use crate::plan::catalog::{self, Pending, Running};
+use crate::plan::findings::{self, Findings};
+use crate::plan::ids::RunningIds;
 use crate::plan::input::Input;
-use crate::plan::service::{PooledBackend, Problem, Service, Templates};
+use crate::plan::readiness::Report;
+use crate::plan::service::{Draft, PooledBackend, Problem, Service, Templates};
 use crate::plan::steps;
 use crate::plan::template::{Content, Template};
 use crate::plan::text::{quoted, summarize, to_json};
@@ -39,34 +43,27 @@ pub(crate) fn call(options: &Options, input: &Input, deadline: Deadline, output:
 
 fn apply(options: &Options, input: &Input, deadline: Deadline, output: &mut Output) -> Result<Vec<Problem>, Error> {
     let master = &Master::new(&options.socket, deadline);
-    let loader = Loader::open(master, &options.directory, deadline)?;
-    let mut problems = Vec::new();
+    let store = Store::open(&options.directory, deadline)?;
     let file_names = files::names_in(&options.directory).map_err(Error::File)?;
-    let mut services = read_services(input, &options.directory, &file_names, &mut problems)?;
-    let templates = read_templates(&services, &options.templates);
-    problems.extend(services.iter_mut().flat_map(|service| service.plan(input, &templates)));
-    let mut call = Call { master, loader, services, problems, output };
-    call.run(input)?;
-    Ok(call.problems)
-}
-
-/// Returns the services of the input, and those that are gone but whose file belongs to the task.
-fn read_services<'a>(
-    input: &'a Input,
-    directory: &Path,
-    file_names: &'a [String],
-    problems: &mut Vec<Problem>,
-) -> Result<Vec<Service<'a>>, Error> {
+    let mut problems = Vec::new();
     let mut services = Vec::new();
-    for (name, instances) in catalog::group(input, file_names).map_err(Error::Refused)? {
+    let mut generated = BTreeSet::new();
+    for (name, instances) in catalog::group(input, &file_names).map_err(Error::Refused)? {
         let is_listed = !instances.is_empty();
-        match Service::new(name, instances, directory).and_then(with_file) {
-            Ok(service) if is_listed || service.header.task == input.task => services.push(service),
-            Err(reason) if is_listed => problems.push(Problem { subject: name.to_owned(), reason }),
-            _ => {}
+        match Service::new(name, instances, &options.directory).and_then(with_file) {
+            Ok(service) => {
+                generated.extend(service.current.as_ref().map(|current| current.backend.name.clone()));
+                // A service that is gone is emptied only by the task that its file belongs to.
+                services.extend((is_listed || service.header.task == input.task).then_some(service));
+            }
+            Err(reason) => problems.extend(is_listed.then(|| Problem { subject: name.to_owned(), reason })),
         }
     }
-    Ok(services)
+    let templates = read_templates(&services, &options.templates);
+    problems.extend(services.iter_mut().flat_map(|service| service.plan(input, &templates)));
+    let mut call = Call { options, input, deadline, master, store, services, generated, problems, output };
+    call.run()?;
+    Ok(call.problems)
 }
 
 fn with_file(mut service: Service<'_>) -> Result<Service<'_>, String> {
@@ -96,54 +93,74 @@ fn read_templates(services: &[Service<'_>], directory: &Path) -> Templates {
 }
 
 struct Call<'a> {
+    options: &'a Options,
+    input: &'a Input,
+    deadline: Deadline,
     master: &'a Master<'a>,
-    loader: Loader<'a>,
+    store: Store<'a>,
     services: Vec<Service<'a>>,
+    /// The backends that have a generated file, also those of other tasks.
+    generated: BTreeSet<String>,
     problems: Vec<Problem>,
     output: &'a mut Output,
 }
 
 impl Call<'_> {
-    fn run(&mut self, input: &Input) -> Result<(), Error> {
-        self.save_pools()?;
+    fn run(&mut self) -> Result<(), Error> {
+        let search_deadline = self.deadline.halfway();
         let master = self.master;
-        let mut running = master.on_worker(|worker| self.update_pools(worker))?;
+        self.save_pools()?;
+        let (mut running, loaded) =
+            match master.on_worker(|worker| Ok((self.update_pools(worker)?, worker.configuration_files()?))) {
+                Err(error) if error.is_stopped() => return Err(self.prepare_start(error)?),
+                result => result?,
+            };
         let mut pending =
-            catalog::take_pending(&mut self.services, &running, &self.loader.journal.stale, &mut self.problems);
-        if !pending.is_empty() {
+            catalog::take_pending(&mut self.services, &running, &self.store.journal.stale, &mut self.problems);
+        let has_drafts = !pending.is_empty();
+        if has_drafts {
             self.save_pools()?;
         }
-        let drafts = pending.iter_mut().map(|pending| &mut pending.draft);
-        let mut due: Vec<_> =
-            drafts.filter(|draft| input.is_requested || self.loader.journal.is_due(draft, unix_seconds())).collect();
-        self.loader.load(&mut due)?;
-        if !pending.is_empty() {
-            for draft in pending {
-                self.finish(draft);
-            }
+        let loader = Loader {
+            master,
+            files: &other_files::read(self.options, &loaded, &self.generated, &self.store.record)?,
+            store: &mut self.store,
+            drafts: pending.iter_mut().map(|pending| &mut pending.draft).collect(),
+            generated: &mut self.generated,
+            worker: running.worker,
+            deadline: self.deadline,
+            search_deadline,
+        };
+        let has_reloaded = loader.load(self.input.is_requested)? != running.worker;
+        for draft in pending {
+            self.finish(draft);
+        }
+        if has_reloaded || has_drafts {
             running = master.on_worker(|worker| self.update_pools(worker))?;
         }
         for (index, errors) in running.errors {
             self.problems
                 .extend(summarize(&errors, "servers were rejected").map(|error| self.services[index].problem(error)));
         }
-        Ok(())
+        let rejected_files = self.store.record.reasons();
+        self.problems.extend(rejected_files.map(|(path, reason)| Problem::of_file(path.as_ref(), reason.clone())));
+        self.confirm_servers(has_reloaded)
     }
 
     fn save_pools(&mut self) -> Result<(), Error> {
         let mut saved = self.services.iter_mut().filter_map(|service| service.current.as_mut());
-        saved.try_for_each(|current| self.loader.lock.save(&mut current.backend))
+        saved.try_for_each(|current| self.store.lock.save(&mut current.backend))
     }
 
     fn update_pools(&mut self, worker: &Worker<'_>) -> Result<Running, Error> {
-        let mut running = Running { backends: worker.backends()?, ..Running::default() };
+        let mut running = Running { worker: worker.process, backends: worker.backends()?, ..Running::default() };
         let mut servers = worker.servers("")?;
         for (index, service) in self.services.iter_mut().enumerate() {
             let Some(PooledBackend { backend, pool }) = &mut service.current else { continue };
             let servers = servers.remove(&backend.name).unwrap_or_default();
             if !running.backends.contains(&backend.name) || !steps::is_current(&servers, pool) {
                 let label = &format!("{}: ", backend.name);
-                let update = Update { worker, lock: &mut self.loader.lock, backend, pool, label, output: self.output };
+                let update = Update { worker, lock: &mut self.store.lock, backend, pool, label, output: self.output };
                 running.errors.insert(index, update.run()?);
             }
         }
@@ -152,12 +169,64 @@ impl Call<'_> {
 
     /// Reports a draft that was not loaded, or makes it the service's backend.
     fn finish(&mut self, Pending { service, draft, subject }: Pending<'_>) {
-        if let Some(reason) = self.loader.journal.reason(&draft.backend.name) {
+        if let Some(reason) = self.store.journal.reason(&draft.backend.name) {
             self.problems.push(Problem { subject, reason: reason.to_owned() });
             return;
         }
         self.output.lines.push(format!("{}: loaded {}", draft.backend.name, draft.template.path.display()));
         self.output.warnings.extend(draft.backend.cookie_warning());
         self.services[service].current = Some(PooledBackend { backend: draft.backend, pool: draft.pool });
+    }
+
+    /// Reports the instances whose servers are still new. A reload adds every server to the new worker.
+    fn confirm_servers(&mut self, has_reloaded: bool) -> Result<(), Error> {
+        let with_file = self.services.iter_mut().filter_map(|service| {
+            let backend = &mut service.current.as_mut()?.backend;
+            backend.has_added |= has_reloaded;
+            Some((backend, &service.instances))
+        });
+        let (mut backends, instances): (Vec<_>, Vec<_>) = with_file.unzip();
+        let results = readiness::confirm(self.master, &mut self.store.lock, &mut backends, self.deadline)?;
+        let mut report = Report::default();
+        for (instances, results) in instances.into_iter().zip(&results) {
+            report.add(instances.iter().copied(), results);
+        }
+        self.output.lines.extend(report.into_line());
+        Ok(())
+    }
+
+    /// Saves the new and changed backends that pass `haproxy -c`, because a stopped HAProxy may need one to start. Returns
+    /// the error of the call.
+    fn prepare_start(&mut self, stopped: Error) -> Result<Error, Error> {
+        let files = other_files::read(self.options, &[], &self.generated, &self.store.record)?;
+        let proxies = files.proxies();
+        let (mut drafts, mut skipped) = catalog::take_changed(&mut self.services, &self.problems);
+        let Store { directory, journal, record, .. } = &mut self.store;
+        record.refresh(&files, None);
+        let findings =
+            findings::of_drafts(&drafts.iter().collect::<Vec<_>>(), &|text| check::run(text, directory, self.deadline));
+        let mut findings = findings.iter();
+        drafts.retain(|draft| {
+            let name = &draft.backend.name;
+            let found = findings.next().unwrap_or(&Findings::Unchecked);
+            let is_due =
+                self.input.is_requested || catalog::is_due(draft, found, journal, record, &files, unix_seconds());
+            let rejection = if is_due { None } else { journal.reason(name) };
+            let reason = catalog::reason_to_skip(found, proxies.get(name).copied(), rejection);
+            reason.map(|reason| skipped.insert(name.clone(), reason)).is_none()
+        });
+        if !drafts.is_empty() {
+            // HAProxy may be starting right now, or have another socket.
+            journal.stale.extend(drafts.iter().map(|draft| draft.backend.name.clone()));
+            self.store.save_journal()?;
+        }
+        for Draft { template, mut backend, pool } in drafts {
+            backend.set_servers(&pool, &RunningIds::new());
+            self.store.lock.save(&mut backend)?;
+            self.output.lines.push(format!("{}: saved {}", backend.name, template.path.display()));
+        }
+        Ok(Error::Refused(
+            stopped.explain(&self.options.directory, self.options) + &catalog::describe_skipped(&skipped),
+        ))
     }
 }

@@ -23,6 +23,12 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Whether HAProxy's socket is missing or refuses connections.
+    pub(crate) fn is_stopped(&self) -> bool {
+        let Self::Unavailable(error) = self else { return false };
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+    }
+
     /// Returns the message for a call that updates this file or directory.
     pub(crate) fn explain(self, path: &Path, options: &Options) -> String {
         let path = path.display();

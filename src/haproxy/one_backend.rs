@@ -7,12 +7,14 @@ use crate::error::Error;
 use crate::host::clock::Deadline;
 use crate::host::files::{self, Lock};
 use crate::host::master::Master;
+use crate::host::readiness;
 use crate::host::update::Update;
 use crate::options::Options;
 use crate::plan::backend::{Backend, Origin};
 use crate::plan::ids::RunningIds;
 use crate::plan::input::{self, Input, Pool};
 use crate::plan::owner;
+use crate::plan::readiness::Report;
 use crate::plan::text::summarize;
 
 pub(crate) fn call(
@@ -56,6 +58,7 @@ impl Call<'_> {
             owner::check(backend, self.input).map_err(Error::Refused)?;
         }
         owner::record(backend, self.input);
+        backend.marks_additions = !self.input.task.is_empty();
         backend.set_servers(pool, &RunningIds::new());
         // The output of a repeat would replace the log of the last run that changed something.
         if backend.text() != backend.saved {
@@ -63,6 +66,12 @@ impl Call<'_> {
             output.warnings.extend(backend.cookie_warning());
         }
         let master = Master::new(&self.options.socket, self.deadline);
-        master.on_worker(|worker| Update { worker, lock, backend, pool, label: "", output }.run())
+        let errors = master.on_worker(|worker| Update { worker, lock, backend, pool, label: "", output }.run())?;
+        let mut report = Report::default();
+        for results in readiness::confirm(&master, lock, &mut [backend], self.deadline)? {
+            report.add(&self.input.instances, &results);
+        }
+        output.lines.extend(report.into_line());
+        Ok(errors)
     }
 }

@@ -13,7 +13,7 @@ pub(crate) const ALL: &str = "@all";
 /// servers that are named ADDRESS:PORT. It needs HAProxy 2.6 or later. For the setup, see docs/haproxy.md.
 ///
 /// With @all in place of BACKEND, each service gets the backend svc.NAME. It generates their files from templates, and
-/// reloads HAProxy for a new backend or a changed template. See docs/haproxy-catalog.md.
+/// reloads HAProxy for a new backend, or a changed template or map. See docs/haproxy-catalog.md.
 #[derive(Debug, clap::Parser)]
 #[command(name = "quorate-haproxy", infer_long_args = true, args_override_self = true)]
 pub(crate) struct Arguments {
@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
     /// The directory with the backends' files
     #[arg(long, default_value = "/etc/haproxy/backends")]
     directory: PathBuf,
-    /// The directory with the templates for @all
+    /// The directory with the templates and maps for @all
     #[arg(long, default_value = "/etc/haproxy/templates")]
     templates: PathBuf,
     /// The master socket

@@ -3,10 +3,13 @@
 pub(crate) mod add_server;
 pub(crate) mod backend;
 pub(crate) mod catalog;
+pub(crate) mod findings;
 pub(crate) mod ids;
 pub(crate) mod input;
 pub(crate) mod journal;
+pub(crate) mod other_files;
 pub(crate) mod owner;
+pub(crate) mod readiness;
 pub(crate) mod responses;
 pub(crate) mod search;
 pub(crate) mod service;

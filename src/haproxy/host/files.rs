@@ -88,10 +88,6 @@ pub(crate) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
     Ok(entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }
 
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
 /// Returns the new file, which has been locked since before it was visible.
 fn replace(path: &Path, text: &str) -> io::Result<File> {
     let directory = path.parent().unwrap_or(path);
@@ -114,7 +110,7 @@ fn replace(path: &Path, text: &str) -> io::Result<File> {
     temporary.as_file().set_permissions(permissions)?;
     temporary.as_file().sync_all()?;
     let file = temporary.persist(path)?;
-    sync_directory(directory)?;
+    File::open(directory)?.sync_all()?;
     Ok(file)
 }
 

@@ -1,134 +1,153 @@
-//! Loads drafts by reloading HAProxy. The journal lets the next call undo an interrupted reload.
+//! Loads drafts and other files by reloading HAProxy. The journal lets the next call undo an interrupted reload.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
 
 use super::check;
 use super::clock::{Deadline, unix_seconds};
-use super::files::{self, Lock};
-use super::master::{Master, Worker};
+use super::files;
+use super::master::Master;
+use super::store::Store;
 use crate::error::Error;
-use crate::plan::backend::Origin;
+use crate::plan::catalog;
+use crate::plan::findings::{self, Findings};
 use crate::plan::ids::RunningIds;
-use crate::plan::journal::Journal;
-use crate::plan::search::{Candidate, Search};
+use crate::plan::other_files::OtherFiles;
+use crate::plan::responses::down_servers;
+use crate::plan::search::{self, Candidate, Reloads, Verdict};
 use crate::plan::service::Draft;
 
-const JOURNAL_FILE: &str = ".quorate-haproxy.json";
-
-pub(crate) struct Loader<'a> {
-    master: &'a Master<'a>,
-    directory: &'a Path,
-    deadline: Deadline,
+pub(crate) struct Loader<'a, 's, 'd> {
+    pub(crate) master: &'a Master<'a>,
+    pub(crate) store: &'a mut Store<'s>,
+    pub(crate) files: &'a OtherFiles,
+    pub(crate) drafts: Vec<&'a mut Draft<'d>>,
+    /// The backends that have a generated file, also those of other tasks.
+    pub(crate) generated: &'a mut BTreeSet<String>,
+    /// The process ID of the current worker.
+    pub(crate) worker: u64,
+    pub(crate) deadline: Deadline,
     /// The rest of the call's time is for the last reload and the pools.
-    search_deadline: Deadline,
-    pub(crate) lock: Lock,
-    pub(crate) journal: Journal,
+    pub(crate) search_deadline: Deadline,
 }
 
-impl<'a> Loader<'a> {
-    /// Locks the directory, and restores the files that an interrupted call left.
-    pub(crate) fn open(master: &'a Master<'a>, directory: &'a Path, deadline: Deadline) -> Result<Self, Error> {
-        let lock = Lock::acquire(directory, deadline)?;
-        let journal = Journal::parse(&files::read_or_empty(&directory.join(JOURNAL_FILE))?);
-        let mut loader = Self { master, directory, deadline, search_deadline: deadline.halfway(), lock, journal };
-        if !loader.journal.staged.is_empty() {
-            loader.restore()?;
-        }
-        Ok(loader)
-    }
-
-    /// Loads as many of the drafts as HAProxy accepts. Afterward, the journal has a reason for each of the others.
-    pub(crate) fn load(&mut self, drafts: &mut [&mut Draft<'_>]) -> Result<(), Error> {
-        let candidates = drafts.iter().enumerate().map(|(index, draft)| {
-            let template = draft.template;
-            Candidate { index, template: &template.name, alone_at: self.journal.alone_at(draft) }
-        });
-        let mut search = Search::new(candidates.collect());
-        while let Some(batch) = search.next_batch(self.search_deadline.has_passed()) {
-            let indexes: Vec<_> = batch.iter().map(|candidate| candidate.index).collect();
-            if !self.attempt(drafts, &indexes)? {
-                search.split(batch);
+impl Loader<'_, '_, '_> {
+    /// Loads as many of the drafts as HAProxy accepts, and returns the process ID of its worker. Afterward, the journal has
+    /// a reason for each of the other drafts, and the record for each rejected file.
+    pub(crate) fn load(mut self, is_requested: bool) -> Result<u64, Error> {
+        let Store { directory, journal, record, .. } = &mut *self.store;
+        let check = &|text: &str| check::run(text, directory, self.deadline);
+        let now = unix_seconds();
+        record.refresh(self.files, Some(self.worker));
+        let findings = findings::of_drafts(&self.drafts.iter().map(|draft| &**draft).collect::<Vec<_>>(), check);
+        let mut due = Vec::new();
+        for (index, (draft, found)) in self.drafts.iter().zip(&findings).enumerate() {
+            if is_requested || catalog::is_due(draft, found, journal, record, self.files, now) {
+                let template = draft.template;
+                due.push(Candidate {
+                    index,
+                    template: &template.name,
+                    alone_at: journal.alone_at(draft),
+                    scope: found.scope(),
+                });
             }
         }
-        let untried: Vec<_> = search.into_untried().collect();
-        for candidate in &untried {
-            self.journal.postpone(drafts[candidate.index], unix_seconds());
+        let needs_reload = record.needs_reload(self.files, is_requested) || !journal.stale.is_empty();
+        let trust = record.trust(self.files, is_requested, now);
+        if needs_reload || !due.is_empty() {
+            let malformed = record.syntax_faults(self.files, check);
+            let verdicts = if malformed.is_empty() {
+                search::run(due, trust, needs_reload, &mut self)?
+            } else {
+                record.reject(self.files, malformed, self.worker, now);
+                due.iter().map(|draft| (draft.index, Verdict::Blocked)).collect()
+            };
+            self.record_verdicts(&verdicts, &findings)?;
         }
-        if !untried.is_empty() {
-            self.save_journal()?;
-        }
-        if !self.journal.stale.is_empty() {
-            self.attempt(drafts, &[])?;
-        }
-        Ok(())
+        let Store { journal, record, .. } = &mut *self.store;
+        let drafts = self.drafts.iter().map(|draft| &draft.backend.name).zip(&findings);
+        record.set_contexts(drafts, self.files, |backend| journal.reason(backend).is_some());
+        self.store.save_record()?;
+        Ok(self.worker)
     }
 
-    /// Reloads HAProxy with the drafts at these positions. If it rejects them, this restores the files.
-    fn attempt(&mut self, drafts: &mut [&mut Draft<'_>], batch: &[usize]) -> Result<bool, Error> {
-        for backend in batch.iter().map(|index| &drafts[*index].backend) {
-            self.journal.staged.insert(backend.name.clone(), files::read_or_empty(&backend.path)?);
+    fn record_verdicts(&mut self, verdicts: &[(usize, Verdict)], findings: &[Findings]) -> Result<(), Error> {
+        let Store { journal, record, .. } = &mut *self.store;
+        let now = unix_seconds();
+        for &(index, verdict) in verdicts {
+            let draft = &self.drafts[index];
+            match verdict {
+                Verdict::Rejected => journal.reject(draft, findings[index].explain_rejection(draft), now),
+                Verdict::Untried => journal.postpone(draft, now),
+                Verdict::Blocked => journal.reject(draft, record.explain_blocked(&draft.backend.name), now),
+            }
         }
-        self.save_journal()?;
-        let result = self.reload_with(drafts, batch);
-        if result.is_err() {
-            self.journal.stale.extend(self.journal.staged.keys().cloned());
-        }
-        self.restore()?;
-        result
+        if verdicts.is_empty() { Ok(()) } else { self.store.save_journal() }
     }
 
-    fn reload_with(&mut self, drafts: &mut [&mut Draft<'_>], batch: &[usize]) -> Result<bool, Error> {
+    fn reload_with(&mut self, batch: &[usize]) -> Result<bool, Error> {
+        let rows = self.master.on_worker(|worker| worker.state_rows(""))?;
+        // The state of a backend whose text changes could keep a server down after its check is removed.
+        let journal = &self.store.journal;
+        let is_unchanged = |backend: &str| {
+            self.generated.contains(backend)
+                && !journal.staged.contains_key(backend)
+                && !journal.stale.contains(backend)
+        };
+        self.store.save_state(&down_servers(&rows, is_unchanged))?;
         for index in batch {
-            let Draft { backend, pool, .. } = &mut *drafts[*index];
+            let Draft { backend, pool, .. } = &mut *self.drafts[*index];
             backend.saved.clear();
             backend.set_servers(pool, &RunningIds::new());
-            self.lock.save(backend)?;
+            self.store.lock.save(backend)?;
         }
-        if !self.master.reload()? {
-            if let [only] = batch {
-                let reason = check::explain_rejection(drafts[*only], self.deadline);
-                self.journal.reject(drafts[*only], reason, unix_seconds());
+        let rejection = self.master.reload()?;
+        let Store { directory, journal, record, .. } = &mut *self.store;
+        if let Some(messages) = rejection {
+            if batch.is_empty() {
+                record.reject(self.files, record.blame(self.files, &messages), self.worker, unix_seconds());
             }
             return Ok(false);
         }
-        let running = self.master.on_worker(Worker::backends)?;
-        self.journal.stale.clear();
-        for draft in batch.iter().map(|index| &drafts[*index]) {
+        let running;
+        (self.worker, running) = self.master.on_worker(|worker| Ok((worker.process, worker.backends()?)))?;
+        record.accept(self.files);
+        journal.stale.clear();
+        for draft in batch.iter().map(|index| &self.drafts[*index]) {
             if running.contains(&draft.backend.name) {
-                self.journal.accept(&draft.backend.name);
+                journal.accept(&draft.backend.name);
+                self.generated.insert(draft.backend.name.clone());
             } else {
-                let (path, directory) = (draft.backend.path.display(), self.directory.display());
-                let reason = format!("HAProxy did not load {path}. Start it with `-f {directory}`");
-                self.journal.reject(draft, reason, unix_seconds());
+                let (path, directory) = (draft.backend.path.display(), directory.display());
+                journal.reject(
+                    draft,
+                    format!("HAProxy did not load {path}. Start it with `-f {directory}`"),
+                    unix_seconds(),
+                );
             }
         }
         Ok(true)
     }
+}
 
-    /// Gives the staged files their previous text.
-    fn restore(&mut self) -> Result<(), Error> {
-        for (backend, text) in std::mem::take(&mut self.journal.staged) {
-            let path = self.path_of(&backend);
-            // The operator may have deleted or replaced the file since an interrupted call.
-            if Origin::of(&files::read_or_empty(&path)?) == Origin::Operator {
-                continue;
-            }
-            if text.is_empty() {
-                fs::remove_file(path).map_err(Error::File)?;
-            } else {
-                self.lock.replace(&path, &text)?;
-            }
+impl Reloads for Loader<'_, '_, '_> {
+    type Error = Error;
+
+    /// If HAProxy rejects the drafts, this restores their files.
+    fn reload(&mut self, batch: &[usize]) -> Result<bool, Error> {
+        for backend in batch.iter().map(|index| &self.drafts[*index].backend) {
+            self.store.journal.staged.insert(backend.name.clone(), files::read_or_empty(&backend.path)?);
         }
-        files::sync_directory(self.directory).map_err(Error::File)?;
-        self.save_journal()
+        self.store.save_journal()?;
+        let result = self.reload_with(batch);
+        if result.is_err() {
+            let journal = &mut self.store.journal;
+            journal.stale.extend(journal.staged.keys().cloned());
+        }
+        self.store.restore()?;
+        result
     }
 
-    fn save_journal(&mut self) -> Result<(), Error> {
-        self.lock.replace(&self.directory.join(JOURNAL_FILE), &self.journal.text(unix_seconds()))
-    }
-
-    fn path_of(&self, backend: &str) -> PathBuf {
-        self.directory.join(format!("{backend}.cfg"))
+    fn is_late(&self) -> bool {
+        self.search_deadline.has_passed()
     }
 }

@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -12,7 +14,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::clock::Deadline;
 use super::files::{decode, encode};
 use crate::error::Error;
-use crate::plan::responses::{self, ReloadCounts, Servers};
+use crate::plan::readiness::{self, Results};
+use crate::plan::responses::{self, Reload, ReloadCounts, Servers};
 
 /// How long HAProxy may be unavailable, as it is during a reload.
 const UNAVAILABLE_LIMIT: Duration = Duration::from_secs(10);
@@ -32,7 +35,7 @@ pub(crate) struct Master<'a> {
 #[derive(Debug)]
 pub(crate) struct Worker<'a> {
     master: &'a Master<'a>,
-    process: u64,
+    pub(crate) process: u64,
 }
 
 impl<'a> Master<'a> {
@@ -62,15 +65,22 @@ impl<'a> Master<'a> {
         }
     }
 
-    /// Returns whether HAProxy accepted its files. A reload can be slow, so only the call's timeout ends the wait.
-    pub(crate) fn reload(&self) -> Result<bool, Error> {
-        let before = self.reload_counts()?;
-        // HAProxy 2.6 closes the connection. Later versions respond when they know the result.
-        drop(self.send("reload", Duration::MAX));
+    /// Returns HAProxy's messages if it rejected its files. A reload can be slow, so only the call's timeout ends the wait.
+    pub(crate) fn reload(&self) -> Result<Option<String>, Error> {
+        let before = loop {
+            let before = self.reload_counts()?;
+            match self.send("reload", Duration::MAX).ok().as_deref().and_then(Reload::parse) {
+                Some(Reload::Accepted) => return Ok(None),
+                Some(Reload::Rejected(messages)) => return Ok(Some(messages)),
+                Some(Reload::Refused) => self.deadline.sleep(POLL_INTERVAL)?,
+                // HAProxy 2.6 closes the connection.
+                None => break before,
+            }
+        };
         loop {
             let after = self.reload_counts()?;
             if after != before {
-                return Ok(after.failed == 0);
+                return Ok((after.failed > 0).then(String::new));
             }
             self.deadline.sleep(POLL_INTERVAL)?;
         }
@@ -142,19 +152,42 @@ impl Worker<'_> {
 
     /// Returns the servers of one backend, or of all if the name is empty.
     pub(crate) fn servers(&self, backend: &str) -> Result<BTreeMap<String, Servers>, Error> {
-        let rows = self.rows(format!("show servers state {backend}").trim_end(), "# be_id")?;
-        responses::servers(&rows).ok_or_else(|| unavailable("its list of servers is malformed"))
+        responses::servers(&self.state_rows(backend)?).ok_or_else(|| unavailable("its list of servers is malformed"))
+    }
+
+    /// Like [`Self::servers`], as HAProxy prints them.
+    pub(crate) fn state_rows(&self, backend: &str) -> Result<String, Error> {
+        self.rows(format!("show servers state {backend}").trim_end(), "# be_id")
+    }
+
+    pub(crate) fn readiness(&self, backend: &str) -> Result<Results, Error> {
+        // By its name, `show stat` would find a frontend of that name instead.
+        let servers = self.servers(backend)?.remove(backend).unwrap_or_default();
+        let Some(server) = servers.values().next() else { return Ok(Results::new()) };
+        let table = self.table(&format!("show stat {} 4 -1", server.backend_id), "# pxname")?;
+        readiness::parse(&table).map_err(|error| unavailable(&format!("its statistics are malformed: {error}")))
+    }
+
+    /// Returns the absolute paths among the configuration files. HAProxy names none if the list exceeds its buffer, as it
+    /// does with some hundred backends.
+    pub(crate) fn configuration_files(&self) -> Result<Vec<PathBuf>, Error> {
+        let response = self.ask("show env HAPROXY_CFGFILES", |_| true)?;
+        let list = response.strip_circumfix("HAPROXY_CFGFILES=", "\n\n").unwrap_or_default();
+        let paths = list.split(';').map(|path| PathBuf::from(OsString::from_vec(encode(path))));
+        Ok(paths.filter(|path| path.is_absolute()).collect())
     }
 
     /// Returns the lines of a table below its heading.
     fn rows(&self, command: &str, heading: &str) -> Result<String, Error> {
-        let mut listing = self.ask(command, |response| response.contains(heading))?;
-        if !listing.ends_with("\n\n") {
-            return Err(unavailable("it closed the connection"));
-        }
+        let mut listing = self.table(command, heading)?;
         let start = listing.find(heading).unwrap_or_default();
         listing.drain(..=start + listing[start..].find('\n').unwrap_or_default());
         Ok(listing)
+    }
+
+    fn table(&self, command: &str, heading: &str) -> Result<String, Error> {
+        let listing = self.ask(command, |response| response.contains(heading))?;
+        if listing.ends_with("\n\n") { Ok(listing) } else { Err(unavailable("it closed the connection")) }
     }
 }
 

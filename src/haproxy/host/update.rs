@@ -52,6 +52,7 @@ impl Update<'_> {
         let weights = steps::weight_changes(&staying, self.pool);
         let mut weight_errors = self.set_weights(&weights.early)?;
         if staying.values().any(|state| state.is_disabled) {
+            self.backend.has_added = true;
             self.set_cookies(staying.len() + leaving.len())?;
         }
         for (name, state) in &staying {

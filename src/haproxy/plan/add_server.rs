@@ -99,6 +99,11 @@ impl Word<'_> {
     }
 }
 
+/// Whether the backend's `default-server` lines give its servers a health check.
+pub(crate) fn has_check(backend: &Backend) -> bool {
+    options_in(&words_of(backend)).contains("check")
+}
+
 /// Returns the words of all `default-server` lines, without the DNS options.
 fn words_of(backend: &Backend) -> Vec<Word<'_>> {
     let mut all = Vec::new();
@@ -183,8 +188,11 @@ mod tests {
 
     /// Returns what follows the server's address, without the defaults.
     fn added(lines: &str) -> Result<String, String> {
-        let command =
-            DefaultServer::of(&web(lines))?.add_command("web", "::1:1", ServerLine { id: Some(7), weight: None })?;
+        let command = DefaultServer::of(&web(lines))?.add_command(
+            "web",
+            "::1:1",
+            ServerLine { id: Some(7), ..ServerLine::default() },
+        )?;
         Ok(command.strip_prefix("add server web/::1:1 ::1:1 ").unwrap().replace(DEFAULTS, ""))
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use super::add_server::has_check;
 use super::ids::{self, RunningIds};
 use super::input::{Pool, is_managed, number};
 use super::owner;
@@ -15,6 +16,8 @@ use crate::options::ALL;
 /// Starts the first line of a generated file. Its task and its template follow as JSON.
 pub(crate) const GENERATED_PREFIX: &str = "# quorate-haproxy @all";
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{ef}\u{bb}\u{bf}";
+/// Ends the line of a server that has not passed a check yet.
+const NEW_MARK: &str = " # new";
 const SECTIONS: &str = "acme backend cache crt-store defaults fcgi-app frontend global healthcheck http-errors listen \
                         log-forward log-profile mailers peers program resolvers ring traces userlist";
 
@@ -37,6 +40,10 @@ pub(crate) struct Backend {
     pub(crate) owner_comments: Vec<String>,
     /// This program's servers before the call.
     pub(crate) previous: BTreeMap<String, ServerLine>,
+    /// Whether an added server is new until its check passes. Only a task reads the report about it.
+    pub(crate) marks_additions: bool,
+    /// Whether this call has enabled a server in HAProxy.
+    pub(crate) has_added: bool,
     servers: BTreeMap<String, ServerLine>,
 }
 
@@ -45,6 +52,8 @@ pub(crate) struct Backend {
 pub(crate) struct ServerLine {
     pub(crate) id: Option<u64>,
     pub(crate) weight: Option<u64>,
+    /// Whether no check has passed since the server was added.
+    pub(crate) is_new: bool,
 }
 
 impl Backend {
@@ -72,6 +81,8 @@ impl Backend {
             lines: Vec::new(),
             owner_comments: Vec::new(),
             previous: BTreeMap::new(),
+            marks_additions: false,
+            has_added: false,
             servers: BTreeMap::new(),
         };
         let source = source.display();
@@ -104,14 +115,26 @@ impl Backend {
 
     /// Replaces this program's servers, and gives them IDs that the `running` servers do not have.
     pub(crate) fn set_servers(&mut self, pool: &Pool, running: &RunningIds<'_>) {
-        let previous = |name: &String| self.previous.get(name).copied().unwrap_or_default();
+        let added = ServerLine { is_new: self.marks_additions && has_check(self), ..ServerLine::default() };
+        let previous = |name: &String| self.previous.get(name).copied().unwrap_or(added);
         let saved: Vec<_> = pool.keys().map(|name| (name.as_str(), previous(name).id)).collect();
         let own_servers = self.find("server").chain(self.find("server-template"));
         let ids = ids::assign(&saved, own_servers.filter_map(|line| ServerLine::parse(line).id).collect(), running);
         let line = |((name, weight), id): ((&String, &Option<u64>), u64)| {
-            (name.clone(), ServerLine { id: Some(id), weight: weight.or(previous(name).weight) })
+            (name.clone(), ServerLine { id: Some(id), weight: weight.or(previous(name).weight), ..previous(name) })
         };
         self.servers = pool.iter().zip(ids).map(line).collect();
+    }
+
+    pub(crate) fn new_servers(&self) -> impl Iterator<Item = &String> {
+        self.servers.iter().filter(|(_, server)| server.is_new).map(|(name, _)| name)
+    }
+
+    /// Removes the mark of a new server.
+    pub(crate) fn confirm(&mut self, name: &str) {
+        if let Some(server) = self.servers.get_mut(name) {
+            server.is_new = false;
+        }
     }
 
     /// Returns what the file should have.
@@ -131,7 +154,7 @@ impl Backend {
                     _ = write!(text, " {option} {value}");
                 }
             }
-            text += newline;
+            text.extend([if server.is_new { NEW_MARK } else { "" }, newline]);
         }
         text
     }
@@ -165,7 +188,7 @@ impl Origin {
 
 impl ServerLine {
     fn parse(line: &str) -> Self {
-        let mut server = Self::default();
+        let mut server = Self { is_new: line.trim_end().ends_with(NEW_MARK), ..Self::default() };
         let mut words = split(line).skip(3).map(unquote).peekable();
         while let Some(option) = words.next() {
             match (&*option, words.peek().and_then(|value| number(value))) {
@@ -221,6 +244,21 @@ pub(crate) mod tests {
         backend.set_servers(&[("::1:1".to_owned(), None), ("::1:2".to_owned(), Some(0))].into(), &RunningIds::new());
         let servers = "    server ::1:1 ::1:1 id 7 weight 3\n    server ::1:2 ::1:2 id 8 weight 0\n";
         assert_eq!(backend.text(), format!("backend web\n{servers}"));
+    }
+
+    #[test]
+    fn an_added_server_is_new_until_it_is_confirmed_if_it_has_a_check_and_a_task() {
+        let pool = ["::1:1", "::1:2", "::1:3"].map(|name| (name.to_owned(), None)).into();
+        let servers = "server ::1:1 ::1:1 id 1\nserver ::1:2 ::1:2 id 2 # new\r\n";
+        for (options, marks_additions, count) in [("check", true, 2), ("check", false, 1), ("check no-check", true, 1)]
+        {
+            let mut backend = Backend { marks_additions, ..web(&format!("default-server {options}\n{servers}")) };
+            backend.set_servers(&pool, &RunningIds::new());
+            assert_eq!(backend.new_servers().collect::<Vec<_>>(), ["::1:2", "::1:3"][..count]);
+            assert!(backend.text().contains("    server ::1:2 ::1:2 id 2 # new\n"));
+            backend.confirm("::1:2");
+            assert_eq!(backend.text().matches("# new").count(), count - 1);
+        }
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::findings::{Findings, hints};
 use super::input::{Input, Instance, Pool};
+use super::journal::Journal;
+use super::other_files::{OtherFiles, Record};
 use super::service::{Draft, Problem, Service};
 use super::text::{quoted, summarize};
 use crate::options::ALL;
@@ -20,6 +23,7 @@ pub(crate) struct Pending<'a> {
 /// What the running HAProxy has, after the pools were updated.
 #[derive(Debug, Default)]
 pub(crate) struct Running {
+    pub(crate) worker: u64,
     pub(crate) backends: BTreeSet<String>,
     /// The errors of each service, by its position.
     pub(crate) errors: BTreeMap<usize, Vec<String>>,
@@ -86,6 +90,60 @@ pub(crate) fn take_pending<'a>(
         }
     }
     pending
+}
+
+/// Takes the drafts whose text differs from their file, for a stopped HAProxy. Also returns the reason for each new backend
+/// that has no draft.
+pub(crate) fn take_changed<'a>(
+    services: &mut [Service<'a>],
+    problems: &[Problem],
+) -> (Vec<Draft<'a>>, BTreeMap<String, String>) {
+    let reasons: BTreeMap<_, _> = problems.iter().map(|problem| (&problem.subject, &problem.reason)).collect();
+    let mut drafts = Vec::new();
+    let mut skipped = BTreeMap::new();
+    for service in services {
+        match service.draft.take() {
+            Some(draft) => drafts.extend((!service.has_text_of(&draft.backend)).then_some(draft)),
+            None if service.current.is_some() => {}
+            None => skipped
+                .extend(reasons.get(&service.name).map(|reason| (service.backend_name.clone(), (*reason).clone()))),
+        }
+    }
+    (drafts, skipped)
+}
+
+/// Returns the sentences about the backends that a stopped HAProxy did not get, each with its reason.
+pub(crate) fn describe_skipped(skipped: &BTreeMap<String, String>) -> String {
+    let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+    for (backend, reason) in skipped {
+        by_reason.entry(reason).or_default().push(backend);
+    }
+    by_reason
+        .into_iter()
+        .fold(String::new(), |text, (reason, names)| format!("{text}. Skipped {}: {reason}", names.join(", ")))
+}
+
+/// Whether a draft is tried without an operator's request.
+pub(crate) fn is_due(
+    draft: &Draft<'_>,
+    findings: &Findings,
+    journal: &Journal,
+    record: &Record,
+    files: &OtherFiles,
+    now: f64,
+) -> bool {
+    journal.is_due(draft, now) || record.has_new_context(&draft.backend.name, findings, files)
+}
+
+/// Returns why a stopped HAProxy does not get a draft. `owner` is the other file that has a proxy with its name, and
+/// `rejection` is the reason of a reload that still counts.
+pub(crate) fn reason_to_skip(findings: &Findings, owner: Option<&str>, rejection: Option<&str>) -> Option<String> {
+    match (owner, findings) {
+        (Some(path), _) => Some(format!("{path} has that name")),
+        (_, Findings::Faults(_, faults)) => Some(format!("`haproxy -c` finds: {}", hints(faults))),
+        (_, Findings::Unchecked) => Some("`haproxy -c` could not check it".to_owned()),
+        (_, Findings::Clean) => rejection.map(str::to_owned),
+    }
 }
 
 /// Returns one reason for each subject.

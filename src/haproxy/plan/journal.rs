@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::service::Draft;
 use super::text::to_json;
 
-/// The time until a rejected text is tried again.
-const RETRY_SECONDS: f64 = 60.0;
+/// The time until a rejected text is tried again. Each attempt counts toward `mworker-max-reloads`.
+const RETRY_SECONDS: f64 = 3600.0;
 /// The time after which a rejection is forgotten, so that the journal does not grow.
 const KEEP_SECONDS: f64 = 24.0 * 3600.0;
 
@@ -55,9 +55,9 @@ impl Journal {
         self.rejected.get(backend).map(|last| last.reason.as_str())
     }
 
-    /// Whether this text gets a reload without an operator's request.
+    /// Whether this text is new, or its rejection is old.
     pub(crate) fn is_due(&self, draft: &Draft<'_>, now: f64) -> bool {
-        self.rejection_of(draft).is_none_or(|last| !(0.0..RETRY_SECONDS).contains(&(now - last.at)))
+        self.rejection_of(draft).is_none_or(|last| !is_waiting(last.at, now))
     }
 
     /// Returns when this text last had a reload to itself, or 0.
@@ -89,6 +89,11 @@ impl Journal {
     fn rejection_of(&self, draft: &Draft<'_>) -> Option<&Rejection> {
         self.rejected.get(&draft.backend.name).filter(|last| last.digest == draft.digest())
     }
+}
+
+/// Whether it is too early to repeat what HAProxy rejected at this time. A clock that was set back ends the wait.
+pub(crate) fn is_waiting(rejected_at: f64, now: f64) -> bool {
+    (0.0..RETRY_SECONDS).contains(&(now - rejected_at))
 }
 
 #[cfg(test)]

@@ -23,20 +23,25 @@ struct Owner {
 
 /// Rejects a copied task that still has the original's backend name.
 pub(crate) fn check(backend: &Backend, input: &Input) -> Result<(), String> {
-    let Some(new) = Owner::of(input, backend) else { return Ok(()) };
     // A copied file has the comment of another backend.
-    let is_other = |old: &Owner| old.backend == new.backend && old.task != new.task;
-    let mut owners = backend.owner_comments.iter().filter_map(|comment| Owner::parse(comment)).filter(is_other);
-    let Some(old) = owners.find(|old| old.services.is_disjoint(&new.services)) else { return Ok(()) };
+    let is_other = |old: &Owner| old.backend == backend.name && old.task != input.task && !input.task.is_empty();
+    let mut others = backend.owner_comments.iter().filter_map(|comment| Owner::parse(comment)).filter(is_other);
+    let conflict = match Owner::of(input, backend) {
+        Some(new) => others.find(|old| old.services.is_disjoint(&new.services)).zip(Some(new.list_services())),
+        None if input.instances.is_empty() && !backend.previous.is_empty() => {
+            others.next().zip(Some("no instances".to_owned()))
+        }
+        None => None,
+    };
+    let Some((old, sent)) = conflict else { return Ok(()) };
     Err(format!(
-        "backend {} belongs to task {} with services {}, but task {} sent {}, so nothing was changed. Check the \
+        "backend {} belongs to task {} with services {}, but task {} sent {sent}, so nothing was changed. Check the \
          backend's name in the command. To hand the backend over, delete the old task, and add `--service NAME` to the \
          command",
         backend.name,
         quoted(&old.task),
         old.list_services(),
-        quoted(&new.task),
-        new.list_services()
+        quoted(&input.task)
     ))
 }
 
@@ -96,6 +101,16 @@ mod tests {
         let accepts = |task, services: &[&str]| check(&web(OWNED), &sent_by(task, services)).is_ok();
         assert!(accepts("old", &["shop"]) && accepts("new", &["WEB", "shop"]) && accepts("", &["shop"]));
         assert!(!accepts("new", &["shop"]));
+    }
+
+    #[test]
+    fn only_the_owner_or_a_caller_without_a_task_can_empty_a_backend() {
+        let with_server = web(&format!("{OWNED}\nserver ::1:1 ::1:1"));
+        assert_eq!(
+            ["old", "", "new"].map(|task| check(&with_server, &sent_by(task, &[])).is_ok()),
+            [true, true, false]
+        );
+        assert_eq!(check(&web(OWNED), &sent_by("new", &[])), Ok(()));
     }
 
     #[test]

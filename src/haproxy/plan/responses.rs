@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::input::is_managed;
+
 // The bits of `srv_admin_state`, and those of `srv_check_state` and `srv_agent_state`.
 const MAINTENANCE: u64 = 0x01;
+/// Maintenance for any reason: by command, by tracking, by configuration, or for lack of an address.
+const ANY_MAINTENANCE: u64 = 0x67;
 const CHECK_CONFIGURED: u64 = 0x02;
 const CHECK_ENABLED: u64 = 0x04;
 
@@ -13,6 +17,7 @@ pub(crate) type Servers = BTreeMap<String, ServerState>;
 /// A row of `show servers state`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ServerState {
+    pub(crate) backend_id: u64,
     pub(crate) id: u64,
     pub(crate) weight: u64,
     pub(crate) is_disabled: bool,
@@ -37,6 +42,16 @@ pub(crate) struct ReloadCounts {
     pub(crate) failed: u64,
 }
 
+/// The result of a reload.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Reload {
+    Accepted,
+    /// With HAProxy's messages, if it sent them.
+    Rejected(String),
+    /// Another reload is in progress, so HAProxy has not read the files.
+    Refused,
+}
+
 /// Groups the rows of `show servers state` by backend. An empty backend is missing. Returns `None` for a malformed row.
 pub(crate) fn servers(rows: &str) -> Option<BTreeMap<String, Servers>> {
     let mut backends = BTreeMap::<&str, Servers>::new();
@@ -46,6 +61,7 @@ pub(crate) fn servers(rows: &str) -> Option<BTreeMap<String, Servers>> {
         columns.extend(row.split_ascii_whitespace().take(15));
         let number = |column: usize| columns.get(column)?.parse::<u64>().ok();
         let state = ServerState {
+            backend_id: number(0)?,
             id: number(2)?,
             weight: number(7)?,
             is_disabled: number(6)? & MAINTENANCE != 0,
@@ -55,6 +71,16 @@ pub(crate) fn servers(rows: &str) -> Option<BTreeMap<String, Servers>> {
         backends.entry(columns[1]).or_default().insert(columns[3].to_owned(), state);
     }
     Some(backends.into_iter().map(|(name, servers)| (name.to_owned(), servers)).collect())
+}
+
+/// Returns the state file that keeps the servers of these backends down during a reload, from the rows of
+/// `show servers state`. It has only the first 20 columns: the others would override a corrected port of a check.
+pub(crate) fn down_servers(rows: &str, is_included: impl Fn(&str) -> bool) -> String {
+    let down = rows.lines().map(|row| row.split_ascii_whitespace().take(20).collect::<Vec<_>>()).filter(|columns| {
+        let [_, backend, _, server, _, "0", admin, ..] = columns[..] else { return false };
+        is_included(backend) && is_managed(server) && admin.parse::<u64>().is_ok_and(|bits| bits & ANY_MAINTENANCE == 0)
+    });
+    down.fold("1\n".to_owned(), |text, columns| text + &columns.join(" ") + "\n")
 }
 
 /// Returns the process ID of the newest worker in `show proc`, which has seen the fewest reloads. After a failed reload,
@@ -76,6 +102,18 @@ pub(crate) fn reload_counts(processes: &str) -> Option<ReloadCounts> {
         }),
         _ => None,
     })
+}
+
+impl Reload {
+    /// Returns what the response to `reload` says. HAProxy 2.6 gives none.
+    pub(crate) fn parse(response: &str) -> Option<Self> {
+        match response.split_once('\n')? {
+            ("Success=1", _) => Some(Self::Accepted),
+            ("Success=0", log) if log.contains("Another reload is still in progress") => Some(Self::Refused),
+            ("Success=0", log) => Some(Self::Rejected(log.to_owned())),
+            _ => None,
+        }
+    }
 }
 
 impl Check {
@@ -101,6 +139,30 @@ mod tests {
                          90       worker   2           0d00h00m09s 3.2.0\n";
         assert_eq!(newest_worker(processes), Some(90));
         assert_eq!(reload_counts(processes), Some(ReloadCounts { process: 70, reloads: 12, failed: 1 }));
+    }
+
+    #[test]
+    fn the_state_file_has_only_managed_servers_that_are_down_and_not_in_maintenance() {
+        let row = |backend: &str, server: &str, state: &str| {
+            format!("3 {backend} 7 {server} 10.0.0.1 {state} 1 1 9 8 2 0 6 0 0 0 0 - 80 - 0 81 - - 0\n")
+        };
+        let rows = [
+            row("svc.web", "10.0.0.1:80", "0 0"),
+            row("svc.web", "10.0.0.2:80", "2 0"),
+            row("svc.web", "10.0.0.3:80", "0 1"),
+            row("svc.web", "sorry", "0 0"),
+            row("own", "10.0.0.1:80", "0 0"),
+        ];
+        let state = down_servers(&rows.concat(), |backend| backend == "svc.web");
+        assert_eq!(state, "1\n3 svc.web 7 10.0.0.1:80 10.0.0.1 0 0 1 1 9 8 2 0 6 0 0 0 0 - 80\n");
+    }
+
+    #[test]
+    fn a_reload_during_another_is_not_a_rejection() {
+        let busy = "Success=0\n--\nAnother reload is still in progress.\n\n";
+        let responses = ["Success=1\n--\n", "Success=0\n--\n", busy, "\n"].map(Reload::parse);
+        let rejected = Reload::Rejected("--\n".to_owned());
+        assert_eq!(responses, [Some(Reload::Accepted), Some(rejected), Some(Reload::Refused), None]);
     }
 
     #[test]

@@ -74,8 +74,9 @@ impl<'a> Service<'a> {
 
     /// Takes the text of the service's file.
     pub(crate) fn load(&mut self, text: String) -> Result<(), String> {
-        let backend = Backend::from_file(&self.backend_name, &self.path, text, Origin::Template)?;
+        let mut backend = Backend::from_file(&self.backend_name, &self.path, text, Origin::Template)?;
         self.header = serde_json::from_str(backend.lines[0].trim_prefix(GENERATED_PREFIX)).unwrap_or_default();
+        backend.marks_additions = true;
         self.current = Some(PooledBackend { backend, pool: Pool::new() });
         Ok(())
     }
@@ -171,6 +172,7 @@ impl<'a> Service<'a> {
             return Err(format!("{source} names a server {server}, like an instance. Give it another name"));
         }
         backend.previous = current.map_or_default(|current| current.previous.clone());
+        backend.marks_additions = true;
         Ok(backend)
     }
 }
@@ -189,9 +191,14 @@ impl PooledBackend {
 }
 
 impl Draft<'_> {
+    /// Returns the `backend` line and the template's lines.
+    pub(crate) fn section(&self) -> &[String] {
+        &self.backend.lines[1..]
+    }
+
     /// Identifies the text, apart from the header and the servers.
     pub(crate) fn digest(&self) -> String {
-        digest(&self.backend.lines[1..].concat())
+        digest(&self.section().concat())
     }
 }
 
@@ -219,6 +226,16 @@ pub(crate) mod tests {
             ((*name).to_owned(), Template::new(name, format!("{name}.cfg").into(), |_| content))
         };
         texts.iter().map(template).collect()
+    }
+
+    /// Returns the drafts that the template `default` gives these services.
+    pub(crate) fn drafts<'a>(services: &[String], templates: &'a Templates) -> Vec<Draft<'a>> {
+        let draft = |name: &String| {
+            let template = &templates["default"];
+            let backend = Service::new(name, Vec::new(), Path::new("")).unwrap().render(template).unwrap();
+            Draft { template, backend, pool: Pool::new() }
+        };
+        services.iter().map(draft).collect()
     }
 
     /// Plans `web` with the file [`SAVED`], for instances with these templates and ports. Returns the draft's template

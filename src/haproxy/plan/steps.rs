@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     const SERVING: ServerState =
-        ServerState { id: 1, weight: 5, is_disabled: false, health: Check::Running, agent: Check::None };
+        ServerState { backend_id: 3, id: 1, weight: 5, is_disabled: false, health: Check::Running, agent: Check::None };
 
     fn by_port<T: Copy>(values: &[T]) -> BTreeMap<String, T> {
         (1..).zip(values).map(|(port, value)| (format!("::1:{port}"), *value)).collect()
