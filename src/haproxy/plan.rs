@@ -3,6 +3,7 @@
 pub(crate) mod add_server;
 pub(crate) mod backend;
 pub(crate) mod catalog;
+mod document;
 pub(crate) mod findings;
 pub(crate) mod ids;
 pub(crate) mod input;

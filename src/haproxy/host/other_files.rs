@@ -28,10 +28,11 @@ pub(crate) fn read(
     if paths.is_empty() {
         paths.extend(directory.parent().map(|parent| parent.join("haproxy.cfg")));
     }
+    let mut other_files = OtherFiles::default();
+    other_files.is_main_unknown = !paths.iter().any(|path| !path.starts_with(directory) && path.exists());
     // HAProxy names only the files that its directory had at the last reload.
     paths.extend(visible(directory, "cfg").map_err(Error::File)?.filter(|path| !is_generated(path)));
 
-    let mut other_files = OtherFiles::default();
     let mut seen = BTreeSet::new();
     for path in paths.into_iter().filter(|path| path.canonicalize().is_ok_and(|real| seen.insert(real))) {
         match files::read(&path) {

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use super::document::{Document, Fields, Object};
 use super::text::quoted;
 
 const WEIGHT_MAX: u128 = 256;
@@ -37,17 +39,24 @@ pub(crate) struct Instance {
 impl Input {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let advice = "Send the inputs of a task that has a services condition";
-        let input: Value = serde_json::from_str(&encoding_rs::UTF_8.decode(bytes).0)
-            .map_err(|error| format!("standard input is not valid JSON: {error}. {advice}"))?;
-        let services = input["services"].as_object().filter(|services| services.values().all(Value::is_object));
-        let services = services.ok_or_else(|| {
-            format!("standard input has no \"services\" object with an object for each instance. {advice}")
-        })?;
+        let text = encoding_rs::UTF_8.decode(bytes).0;
+        let Object(document): Object<Document> =
+            serde_json::from_str(&text).map_err(|_| match serde_json::from_str::<IgnoredAny>(&text) {
+                Ok(_) => {
+                    format!("standard input has no \"services\" object with an object for each instance. {advice}")
+                }
+                Err(error) => format!("standard input is not valid JSON: {error}. {advice}"),
+            })?;
         Ok(Self {
-            instances: services.iter().map(|(key, fields)| Instance::new(key, fields)).collect(),
-            task: input["task"].as_str().unwrap_or_default().to_owned(),
-            has_weights: input["weights"] == true,
-            is_requested: input["trigger"] == "request",
+            instances: document
+                .services
+                .0
+                .into_iter()
+                .map(|(key, Object(fields))| Instance::new(key, &fields))
+                .collect(),
+            task: document.task.as_str().unwrap_or_default().to_owned(),
+            has_weights: document.weights == true,
+            is_requested: document.trigger == "request",
         })
     }
 
@@ -77,15 +86,14 @@ impl Input {
 }
 
 impl Instance {
-    fn new(key: &str, fields: &Value) -> Self {
-        let (address, port, meta) = (&fields["address"], &fields["port"], &fields["meta"]);
+    fn new(key: String, Fields { name, address, port, meta }: &Fields) -> Self {
         let server = address.as_str().zip(port.as_u64()).and_then(|(address, port)| endpoint(address, port));
         let show = |value: &Value| value.as_str().map_or_else(|| value.to_string(), quoted);
         let problem = || {
             format!(
                 "instance {} needs an IP address and a port, but has {} and {}. Correct its registration, or exclude \
                  it with a `filter` in the task",
-                quoted(key),
+                quoted(&key),
                 show(address),
                 show(port)
             )
@@ -96,11 +104,11 @@ impl Instance {
             other => Some(other.to_string()),
         };
         Self {
-            key: key.to_owned(),
-            service: fields["name"].as_str().map(str::to_owned),
+            service: name.as_str().map(str::to_owned),
             server: server.map(|(ip, port)| format!("{ip}:{port}")).ok_or_else(problem),
             template: meta_text("haproxy-template").unwrap_or_else(|| "default".to_owned()),
             weight: meta_text("weight").and_then(|text| number(&text)).unwrap_or(1),
+            key,
         }
     }
 }
@@ -157,7 +165,7 @@ pub(crate) mod tests {
     }
 
     fn server_of(address: impl Into<Value>, port: impl Into<Value>) -> Option<String> {
-        Instance::new("key", &json!({"address": address.into(), "port": port.into()})).server.ok()
+        input_of([json!({"address": address.into(), "port": port.into()})]).instances.remove(0).server.ok()
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(crate) struct OtherFiles {
     digests: Digests,
     /// The configuration files that this user can read.
     texts: ByPath,
+    /// Whether `haproxy.cfg` was not found, so that any request may follow an edit.
+    pub(crate) is_main_unknown: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +109,7 @@ impl Record {
     /// Whether the files need a reload even without a draft.
     pub(crate) fn needs_reload(&self, files: &OtherFiles, is_requested: bool) -> bool {
         files.digests.maps != self.accepted.maps
-            || is_requested && (files.digests != self.accepted || self.rejected.is_some())
+            || is_requested && (files.digests != self.accepted || self.rejected.is_some() || files.is_main_unknown)
     }
 
     /// Returns a reason for each edited configuration file that has a fault of syntax.
@@ -126,7 +128,8 @@ impl Record {
         let [now, before] = [&files.digests, &self.accepted].map(Digests::entries);
         let named: BTreeSet<_> = now.iter().map(|(path, _)| *path).filter(|path| messages.contains(*path)).collect();
         let changed = now.symmetric_difference(&before).map(|(path, _)| *path).collect();
-        let suspects = [named, changed, files.digests.configuration.keys().collect()];
+        let unknown = files.is_main_unknown.then(|| "haproxy.cfg".to_owned());
+        let suspects = [named, changed, files.digests.configuration.keys().chain(&unknown).collect()];
         let reason = |path: &String| {
             let hints = findings::hints(findings::alerts(messages, path));
             let hints = if hints.is_empty() { ". See HAProxy's log".to_owned() } else { format!(": {hints}") };
@@ -213,6 +216,16 @@ mod tests {
             let files = files(configuration, map);
             assert_eq!([false, true].map(|is_requested| accepted().needs_reload(&files, is_requested)), reloads);
         }
+    }
+
+    #[test]
+    fn without_the_main_file_each_request_reloads_and_a_rejection_is_reported() {
+        let files = OtherFiles { is_main_unknown: true, ..OtherFiles::default() };
+        assert_eq!(
+            [false, true].map(|is_requested| Record::default().needs_reload(&files, is_requested)),
+            [false, true]
+        );
+        assert_eq!(Record::default().blame(&files, "").into_keys().collect::<Vec<_>>(), ["haproxy.cfg"]);
     }
 
     #[test]
