@@ -110,7 +110,7 @@ impl Loader<'_, '_, '_> {
         }
         let running;
         (self.worker, running) = self.master.on_worker(|worker| Ok((worker.process, worker.backends()?)))?;
-        record.accept(self.files);
+        record.accept(self.files, self.worker);
         journal.stale.clear();
         for draft in batch.iter().map(|index| &self.drafts[*index]) {
             if running.contains(&draft.backend.name) {

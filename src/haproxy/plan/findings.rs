@@ -16,7 +16,7 @@ use super::words::statement;
 const DEFAULTS: &str = "defaults\n    mode http\n";
 /// Follows each draft, because HAProxy checks `default-server` only with a server. Unlike the real servers, this one keeps
 /// the findings the same when the pool changes.
-const SERVER: &str = "    server instance 127.0.0.1:1\n";
+const SERVER: &str = "    server any-instance 127.0.0.1:1\n";
 /// HAProxy stops reading after this many faults.
 const ALERTS_MAX: usize = 50;
 /// Limits the checks for one template. A check may stop at the first bad draft.

@@ -40,6 +40,8 @@ struct Digests {
 pub(crate) struct Record {
     /// The files at the last accepted reload.
     accepted: Digests,
+    /// The worker that this reload started. Another one may have read other files.
+    worker: Option<u64>,
     rejected: Option<Rejection>,
     /// For each rejected draft, a digest of what else decided its rejection.
     contexts: BTreeMap<String, String>,
@@ -93,8 +95,9 @@ impl Record {
         self.accepted.configuration.keys()
     }
 
-    /// Forgets a rejection that no longer describes the files or HAProxy. A stopped HAProxy has no worker.
+    /// Forgets what no longer describes the files or HAProxy. A stopped HAProxy has no worker.
     pub(crate) fn refresh(&mut self, files: &OtherFiles, worker: Option<u64>) {
+        self.worker.take_if(|own| Some(*own) != worker);
         self.rejected.take_if(|rejection| rejection.digests != files.digests || Some(rejection.worker) != worker);
     }
 
@@ -108,8 +111,9 @@ impl Record {
 
     /// Whether the files need a reload even without a draft.
     pub(crate) fn needs_reload(&self, files: &OtherFiles, is_requested: bool) -> bool {
+        let may_run_others = self.worker.is_none() || files.is_main_unknown;
         files.digests.maps != self.accepted.maps
-            || is_requested && (files.digests != self.accepted || self.rejected.is_some() || files.is_main_unknown)
+            || is_requested && (files.digests != self.accepted || self.rejected.is_some() || may_run_others)
     }
 
     /// Returns a reason for each edited configuration file that has a fault of syntax.
@@ -122,14 +126,15 @@ impl Record {
         files.texts.iter().filter(|(path, _)| is_edited(path)).filter_map(reason).collect()
     }
 
-    /// Returns the files to blame for a rejected reload without drafts: those that HAProxy's messages name, or else those
-    /// that changed, or else the whole configuration.
+    /// Returns the files to blame for a rejected reload without drafts: those that HAProxy's messages name and that
+    /// changed, or else those with either property, or else the whole configuration.
     pub(crate) fn blame(&self, files: &OtherFiles, messages: &str) -> ByPath {
         let [now, before] = [&files.digests, &self.accepted].map(Digests::entries);
         let named: BTreeSet<_> = now.iter().map(|(path, _)| *path).filter(|path| messages.contains(*path)).collect();
-        let changed = now.symmetric_difference(&before).map(|(path, _)| *path).collect();
+        let changed: BTreeSet<_> = now.symmetric_difference(&before).map(|(path, _)| *path).collect();
         let unknown = files.is_main_unknown.then(|| "haproxy.cfg".to_owned());
-        let suspects = [named, changed, files.digests.configuration.keys().chain(&unknown).collect()];
+        let suspects =
+            [&named & &changed, named, changed, files.digests.configuration.keys().chain(&unknown).collect()];
         let reason = |path: &String| {
             let hints = findings::hints(findings::alerts(messages, path));
             let hints = if hints.is_empty() { ". See HAProxy's log".to_owned() } else { format!(": {hints}") };
@@ -138,8 +143,9 @@ impl Record {
         suspects.into_iter().find(|paths| !paths.is_empty()).into_iter().flatten().map(reason).collect()
     }
 
-    pub(crate) fn accept(&mut self, files: &OtherFiles) {
+    pub(crate) fn accept(&mut self, files: &OtherFiles, worker: u64) {
         self.accepted = files.digests.clone();
+        self.worker = Some(worker);
         self.rejected = None;
     }
 
@@ -201,7 +207,7 @@ mod tests {
 
     fn accepted() -> Record {
         let mut record = Record::default();
-        record.accept(&files("old\n", "old"));
+        record.accept(&files("old\n", "old"), 70);
         Record::parse(&to_json(&record))
     }
 
@@ -221,11 +227,18 @@ mod tests {
     #[test]
     fn without_the_main_file_each_request_reloads_and_a_rejection_is_reported() {
         let files = OtherFiles { is_main_unknown: true, ..OtherFiles::default() };
-        assert_eq!(
-            [false, true].map(|is_requested| Record::default().needs_reload(&files, is_requested)),
-            [false, true]
-        );
-        assert_eq!(Record::default().blame(&files, "").into_keys().collect::<Vec<_>>(), ["haproxy.cfg"]);
+        let mut record = Record::default();
+        record.accept(&files, 70);
+        assert_eq!([false, true].map(|is_requested| record.needs_reload(&files, is_requested)), [false, true]);
+        assert_eq!(record.blame(&files, "").into_keys().collect::<Vec<_>>(), ["haproxy.cfg"]);
+    }
+
+    #[test]
+    fn a_request_reloads_after_a_reload_by_someone_else() {
+        let files = files("old\n", "old");
+        let mut record = accepted();
+        record.refresh(&files, Some(71));
+        assert_eq!([false, true].map(|is_requested| record.needs_reload(&files, is_requested)), [false, true]);
     }
 
     #[test]
@@ -252,8 +265,11 @@ mod tests {
         let named = accepted().blame(&files("new\n", "new"), alert);
         let reason = "HAProxy rejected the reload with this file: line 9: unknown keyword 'balanse'";
         assert_eq!(named, [("/haproxy.cfg".to_owned(), reason.to_owned())].into());
-        for (map, blamed) in [("new", "/hosts.map"), ("old", "/haproxy.cfg")] {
-            assert_eq!(accepted().blame(&files("old\n", map), "").into_keys().collect::<Vec<_>>(), [blamed]);
+        let both = "[ALERT]    (7) : config : Parsing [/haproxy.cfg:9]: at line 1 of file '/hosts.map'\n";
+        for (map, messages, blamed) in
+            [("new", "", "/hosts.map"), ("new", both, "/hosts.map"), ("old", "", "/haproxy.cfg")]
+        {
+            assert_eq!(accepted().blame(&files("old\n", map), messages).into_keys().collect::<Vec<_>>(), [blamed]);
         }
     }
 
