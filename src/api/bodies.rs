@@ -504,7 +504,7 @@ pub struct ClusterTaskBody {
     #[serde(flatten)]
     #[cfg_attr(test, schemars(with = "task_warnings::WarningFields"))]
     pub warnings: TaskWarnings,
-    /// The services whose failing instances the task keeps, and with `per_service` those that failed.
+    /// The services whose failing instances the task keeps, and what its command reported.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
     /// The Consul permission that the task needs to search for an existing Terraform state.
@@ -638,7 +638,7 @@ pub struct ActiveRunBody {
     /// The cause from `error`, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
-    /// With `per_service`: a warning that names the services for which a successful run failed.
+    /// A warning that names the failed services and unready instances of a successful run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_failure: Option<String>,
     /// The epoch under which it ran.

@@ -111,7 +111,12 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         Kind::Disabled => Disabled,
         Kind::Running => Running,
         Kind::Approval => NeedsApproval,
-        Kind::Failed | Kind::FailedServices | Kind::Retry | Kind::Parked | Kind::RevisionRejected => Failing,
+        Kind::Failed
+        | Kind::FailedServices
+        | Kind::UnreadyInstances
+        | Kind::Retry
+        | Kind::Parked
+        | Kind::RevisionRejected => Failing,
         // A task with several sources keeps applying changes from those that respond.
         Kind::SourceFailing if !task.stale_sites.is_empty() => Waiting,
         Kind::Unreadable

@@ -142,7 +142,7 @@ fn render_tasks(tasks: &[InstanceTask], now: LocalTime, view: View) -> String {
 
 /// Returns the reasons for a task's state, the most important first.
 fn details(task: &InstanceTask, now: LocalTime) -> Vec<String> {
-    let mut details: Vec<String> = task.excluded.iter().cloned().collect();
+    let mut details: Vec<String> = task.excluded.iter().chain(&task.reported).cloned().collect();
     let next = task.next.iter().filter_map(|next| Some((next.cause.as_ref()?, next.advice())));
     let next = next.filter(|(cause, _)| task.obstacles.iter().all(|obstacle| obstacle.name != **cause));
     let obstacles = task.obstacles.iter().map(|obstacle| (&obstacle.name, obstacle.advice.clone()));

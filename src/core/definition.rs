@@ -1,12 +1,12 @@
 //! Task definitions and input data types, shared by `rollout` and the scheduler in `task`.
 
 pub mod address;
+mod command_report;
 pub mod consul_query;
 pub mod cron;
 mod data;
 mod drift;
 pub mod duration;
-mod failed_services;
 mod file_template;
 pub(crate) mod fingerprint;
 mod inherited;
@@ -24,9 +24,9 @@ mod run_options;
 pub mod spec;
 pub(crate) mod ssh;
 
+pub use command_report::{CommandReport, FailedServices, ReportedReasons, UnreadyInstances};
 pub use cron::{Cron, CronError};
 pub use data::{Attribute, Data, Instance, Presence, ResponseInfo};
-pub use failed_services::{FailedServices, ServiceFailures};
 pub use file_template::{FileTemplate, SharedDestination, UnboundTemplates};
 pub use fingerprint::{Fingerprint, MODULE_HASH_LEN};
 pub use limit::Limit;

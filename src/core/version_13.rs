@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::cluster::collections::Collect as _;
 use crate::cluster::no_leader::Clause;
 use crate::cluster::version::{ClusterVersion, Feature};
-use crate::definition::Limit;
+use crate::definition::{CommandReport, Limit};
 use crate::delegation::calls::{Call, RunEnd, WireOutcome};
 use crate::state::{StateCall, StateRequest};
 use crate::task::CancelReason;
@@ -32,6 +32,15 @@ pub fn write_call<'a>(call: &'a Call, version: &ClusterVersion) -> Cow<'a, Call>
         {
             let end = RunEnd { outcome: WireOutcome::FailureVersion13(error.clone()), ..*end };
             Cow::Owned(Call::Ended { from: from.clone(), run: *run, attempt: *attempt, end })
+        }
+        Call::Ended { from, run, attempt, end } if let WireOutcome::UnreadyInstances(_, failed) = &end.outcome => {
+            let outcome = WireOutcome::success(CommandReport { failed: failed.clone(), unready: None });
+            Cow::Owned(Call::Ended {
+                from: from.clone(),
+                run: *run,
+                attempt: *attempt,
+                end: RunEnd { outcome, ..*end },
+            })
         }
         _ => Cow::Borrowed(call),
     }

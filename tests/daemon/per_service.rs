@@ -1,4 +1,4 @@
-//! A task with `per_service`, as its operators and its readers meet it.
+//! A task with `per_service`, and the reports of commands, as operators and readers meet them.
 
 use std::fs;
 use std::process::Output;
@@ -18,10 +18,14 @@ struct Balancer {
 
 impl Balancer {
     fn start(passing: &[&str]) -> Self {
+        Self::start_with(passing, "per_service = true")
+    }
+
+    fn start_with(passing: &[&str], settings: &str) -> Self {
         let files = Sandbox::new();
         list(&files, passing, &[]);
         report(&files, "", 0);
-        let config = format!("access {{ default = \"read\" }}\n{INVENTORY}\n{}", task("lb", "per_service = true"));
+        let config = format!("access {{ default = \"read\" }}\n{INVENTORY}\n{}", task("lb", settings));
         let mut site = ApiSite::new(1, &with_dir(&files, &config));
         site.bootstrap();
         let balancer = Self { files, site };
@@ -116,6 +120,8 @@ fn a_report_fails_only_its_services_and_readers_get_only_their_names() {
     }
     assert!(balancer.succeed("task run -wait lb").contains("Warning: 'lb': the command failed for /etc/a.cfg, Shop"));
     assert!(balancer.succeed("runs").contains("the command failed for /etc/a.cfg, Shop"));
+    let (_, text) = balancer.run("instance show shop-2");
+    assert!(text.contains("failed for Shop: wrong password") && !text.contains("task retry"), "{text}");
     balancer.succeed("task disable lb");
     assert!(balancer.succeed("task enable -auto-approve lb").contains("Warning: 'lb': failed for /etc/a.cfg"));
     // Only the agent's files may set `run_env`.
@@ -129,6 +135,39 @@ fn a_report_fails_only_its_services_and_readers_get_only_their_names() {
     balancer.succeed("task run -wait lb");
     balancer.succeed("task wait -timeout 60s lb");
     assert!(!balancer.succeed("task show lb").contains("line 3"));
+}
+
+#[test]
+fn only_the_addition_of_an_unready_instance_waits_and_readers_get_only_its_key() {
+    let balancer = Balancer::start_with(&["web-1", "web-2"], "");
+    balancer.files.file("report", format!("quorate-unready-instances: {{\"web-3\": \"it rejects {SECRET}\"}}\n"));
+    list(&balancer.files, &["web-2", "web-3", "web-4"], &[]);
+    balancer.succeed("task wait -timeout 60s -added web-4");
+    balancer.succeed("task wait -timeout 60s -removed web-1");
+    for command in ["task wait -timeout 1s -added web-3", "task wait -timeout 1s"] {
+        assert!(!balancer.run(command).0, "{command}");
+    }
+    for command in ["status", "task show lb", "task wait -timeout 1s -added web-3", "instance show web-3"] {
+        let (_, text) = balancer.run(command);
+        assert!(text.contains("web-3") && text.contains("it rejects (sensitive value)"), "{command}: {text}");
+        let (_, text) = result(&balancer.site.quorate(0, None, &command.split(' ').collect::<Vec<_>>()));
+        assert!(text.contains("web-3") && !text.contains("it rejects"), "{command}: {text}");
+    }
+    let (_, text) = balancer.run("instance show web-3");
+    assert!(text.contains("maybe") && !text.contains("task retry"), "{text}");
+    assert!(balancer.succeed("task run -wait lb").contains("Warning: 'lb': the device cannot use web-3 yet"));
+    let config = with_dir(&balancer.files, &format!("{INVENTORY}\n{}", task("once", "")));
+    let (succeeded, text) = result(&balancer.files.run(&[
+        "start",
+        "-once",
+        "-config-file",
+        &balancer.files.file("once.hcl", config).to_string_lossy(),
+    ]));
+    assert!(!succeeded && text.contains("the device cannot use web-3 yet"), "{text}");
+
+    report(&balancer.files, "", 0);
+    balancer.succeed("task wait -timeout 120s -added web-3");
+    balancer.succeed("task wait -timeout 60s");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use test_support::{Agent, Sandbox, until};
 const POOL: &str = r#"{{ range service "web" }}{{ .ID }} {{ end }}"#;
 const RELOAD: &str = "touch started; while [ -e hold ]; do sleep 0.05; done
 cat conf.d/pool >>loads; echo >>loads
-if [ -e report ]; then cat report; exit 1; fi
+if [ -e report ]; then cat report; exit $(grep -c failed-services report); fi
 ! grep bad conf.d/pool";
 const INVENTORY: &str = r#"inventory "site" { command = ["cat", "instances"]  every = "1h" }"#;
 
@@ -131,7 +131,7 @@ fn a_rejected_file_is_put_back_even_if_the_agent_is_killed_during_the_reload() {
 }
 
 #[test]
-fn once_reloads_unchanged_text_only_after_a_failure_or_failed_services() {
+fn once_reloads_unchanged_text_only_after_a_failure_or_a_report() {
     let balancer = Balancer::new(POOL, &["a"]);
     let config = balancer.configure(&balancer.task("", "per_service = true"));
     let once = |ids: &[&str]| {
@@ -143,11 +143,13 @@ fn once_reloads_unchanged_text_only_after_a_failure_or_failed_services() {
     };
     assert_eq!([once(&["a"]), once(&["a"])], [(true, "a ".into()), (true, "a ".into())]);
     assert_eq!([once(&["bad"]), once(&["a"])], [(false, "a ".into()), (true, "a ".into())]);
-    let report = balancer.sandbox.file("report", "quorate-failed-services: {\"db\": \"no route\"}\n");
-    assert_eq!(once(&["b"]), (false, "b ".into()), "the new file stays");
-    fs::remove_file(report).unwrap();
-    assert!(once(&["b"]).0 && once(&["b"]).0);
-    assert_eq!(balancer.loads(), ["a", "bad", "a", "b", "b"]);
+    for (id, prefix) in [("b", "quorate-failed-services"), ("c", "quorate-unready-instances")] {
+        let report = balancer.sandbox.file("report", format!("{prefix}: {{\"db\": \"no route\"}}\n"));
+        assert_eq!(once(&[id]), (false, format!("{id} ")), "the new file stays");
+        fs::remove_file(report).unwrap();
+        assert!(once(&[id]).0 && once(&[id]).0);
+    }
+    assert_eq!(balancer.loads(), ["a", "bad", "a", "b", "b", "c", "c"]);
 }
 
 #[test]

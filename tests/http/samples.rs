@@ -118,6 +118,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             conflicts: Vec::new(),
             killed_listeners: Vec::new(),
             service_failures: None,
+            unready_instances: None,
             services_with_kept_failing: Vec::new(),
             per_service: false,
             applied_instances: None,

@@ -16,7 +16,7 @@
 //! - `files` gives each run its revision, `revisions` changes and checks revisions, and `stories` distributes
 //!   configuration files step by step.
 //! - `emptied` has each cause of an empty list, with a failover at each step. `per_service` does the same for broken
-//!   checks and failed services in a chain.
+//!   checks, failed services and unready instances.
 //! - `events` and `sync` check what leaders report, and `advice` checks that their suggested commands work.
 //! - `devices` has tasks with ordering, a target, a window and `changes`. `deployments` compares each apply with the
 //!   reviewed plan.

@@ -52,8 +52,8 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         {
             problems.extend(task.key_conflicts.iter().map(|text| warning(AttentionKind::KeyConflict, text)));
         }
-        problems
-            .extend(task.per_service.failure_lines().iter().map(|text| warning(AttentionKind::FailedService, text)));
+        problems.extend(task.per_service.failed_lines().map(|text| warning(AttentionKind::FailedService, &text)));
+        problems.extend(task.per_service.unready_lines().map(|text| warning(AttentionKind::UnreadyInstance, &text)));
         problems
             .extend(task.per_service.kept_warning().iter().map(|text| warning(AttentionKind::FailingInstances, text)));
     }

@@ -74,6 +74,7 @@ api_enum! {
         DriftUnknown = "drift-unknown",
         Failed = "failed",
         FailedService = "failed-service",
+        UnreadyInstance = "unready-instance",
         FailingInstances = "failing-instances",
         FilesDiffer = "files-differ",
         Held = "held",

@@ -92,7 +92,7 @@ pub struct RunBody {
     /// The cause from `error`, in one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
-    /// With `per_service`: a warning that names the services for which a successful run failed.
+    /// A warning that names the failed services and unready instances of a successful run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_failure: Option<String>,
     /// The epoch of the run.

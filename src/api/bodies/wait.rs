@@ -39,7 +39,7 @@ pub struct AwaitedTask {
     pub text: String,
     /// The task's obstacles, unless it is done.
     pub obstacles: Vec<ObstacleBody>,
-    /// The services whose failing instances the task keeps, and with `per_service` those that failed.
+    /// The services whose failing instances the task keeps, and what its command reported.
     #[serde(default, skip_serializing_if = "PerServiceBody::is_empty")]
     pub per_service: PerServiceBody,
     /// What happens next, unless the task is done.
@@ -68,7 +68,8 @@ pub struct InstanceBody {
 pub struct InstanceTask {
     /// The task name.
     pub name: String,
-    /// `maybe`: an apply that adds or removes it has not succeeded, or the task has it with another address or status.
+    /// `maybe`: an apply that adds or removes it has not succeeded, the task has it with another address or status, or
+    /// the device cannot use it yet.
     #[cfg_attr(test, schemars(extend("enum" = ["yes", "no", "maybe"])))]
     pub has: String,
     /// Whether the source of the task lists it.
@@ -84,6 +85,9 @@ pub struct InstanceTask {
     /// With `explain` and the operate role: why the last run failed, unless the task matches its source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_summary: Option<String>,
+    /// With `explain`: what the task's command reported about it or its service. The reason needs the operate role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported: Option<String>,
     /// With `explain` and the operate role: why the task does not select the instance, apart from its health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excluded: Option<String>,

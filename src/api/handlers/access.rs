@@ -204,7 +204,8 @@ fn remove_outputs(task: &mut TaskReport) {
         }
         event.resources = event.resources.as_deref().map(without_addresses);
     }
-    for reason in task.service_failures.iter_mut().flat_map(|failures| failures.reasons.values_mut()) {
+    let reports = task.service_failures.iter_mut().chain(&mut task.unready_instances);
+    for reason in reports.flat_map(|report| report.reasons.values_mut()) {
         REDACTED_OUTPUT.clone_into(reason);
     }
     task.holds.iter_mut().for_each(|hold| hold.resources.0.remove_addresses());

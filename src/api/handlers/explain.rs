@@ -1,24 +1,26 @@
 //! `GET /v1/instances/{instance}`, which explains why tasks have the instance or not if `explain` is set.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use percent_encoding::percent_decode_str;
 use quorate_agent::handle::Request;
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::access::{Role, check_pattern};
-use quorate_core::definition::{Query, Site};
+use quorate_core::definition::{Instance, Query, Site};
 use quorate_core::rollout::wait::{InstanceName, WaitError};
 use quorate_core::task::explain::{InstanceMatch, KnownInstances, Lookup, SourceStatus, TaskMatch};
 use quorate_core::task::report::RunEvent;
 use quorate_core::task::run_search::TaskRuns;
+use quorate_core::task::{Tag, TaskReport};
 use quorate_report::error_summary;
 
 use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::time::rfc3339_nanos;
-use super::{runs, wait};
+use super::{access, runs, wait};
 use crate::advice::{next_body, obstacle_bodies};
 use crate::bodies::{
     Explanation, InstanceBody, InstanceMatchBody, InstanceRun, InstanceSource, InstanceTask, SearchedSource,
@@ -103,14 +105,21 @@ fn match_body(context: &LeaderContext<'_>, found: &InstanceMatch<'_>) -> Instanc
         let (node, datacenter) = (instance.node, instance.node_datacenter);
         InstanceSource { address: found.endpoint.clone(), node, datacenter, status: status.to_owned(), reasons }
     });
-    let tasks = found.tasks.iter().map(|task| task_body(context, task)).collect();
+    let tasks = found.tasks.iter().map(|task| task_body(context, task, found.instance)).collect();
     InstanceMatchBody { id: found.id.to_owned(), service: instance.name, source, tasks }
 }
 
-fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask {
+fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>, instance: Option<&Instance>) -> InstanceTask {
     let mut body = InstanceTask { kept: task.is_kept, ..wait::location_body(&task.location) };
     if let Some(report) = context.tasks.tasks.get(&task.location.task).filter(|_| !task.is_settled) {
-        body.obstacles = obstacle_bodies(report);
+        let mut report = Arc::unwrap_or_clone(access::visible_task(report, context.roles));
+        body.reported = instance.and_then(|instance| reported_reason(&report, instance));
+        if body.reported.is_some() {
+            // The reason replaces the obstacles that name everything reported, and their advice to retry.
+            report.obstacles.retain(|obstacle| !obstacle.kind.has(Tag::Reported));
+            report.next.take_if(|next| next.cause.is_some_and(|cause| cause.has(Tag::Reported)));
+        }
+        body.obstacles = obstacle_bodies(&report);
         body.next = report.next.as_ref().map(next_body);
         if context.roles.allows_task(Role::Operate, &report.name) {
             let attempt_error = report.run.as_ref().and_then(|run| run.attempt_error.as_deref());
@@ -130,6 +139,15 @@ fn task_body(context: &LeaderContext<'_>, task: &TaskMatch<'_>) -> InstanceTask 
     runs.stable_sort_by_key(|(_, event)| std::cmp::Reverse(event.start_time));
     body.runs = runs.into_iter().map(|(change, event)| run_body(change, event)).collect();
     body
+}
+
+/// Returns what a task's command reported about an instance, or about its service.
+fn reported_reason(report: &TaskReport, instance: &Instance) -> Option<String> {
+    let mut failures = report.service_failures.iter().flat_map(|failures| &failures.reasons);
+    if let Some((name, reason)) = failures.find(|(name, _)| name.to_lowercase() == instance.name.to_lowercase()) {
+        return Some(format!("the command failed for {name}: {reason}"));
+    }
+    Some(format!("not ready: {}", report.unready_instances.as_ref()?.reasons.get(&instance.key())?))
 }
 
 fn run_body(change: &str, event: &RunEvent) -> InstanceRun {

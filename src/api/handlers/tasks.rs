@@ -73,7 +73,7 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), hcl: None, run, warnings }))
 }
 
-/// Returns a warning for each reason that the command of a task gave for its failed services.
+/// Returns a warning for each reason that the command of a task gave for its failed services and unready instances.
 pub(super) fn failed_service_warnings(context: &LeaderContext<'_>, task: &str) -> Vec<String> {
     let tasks = context.handle.tasks();
     let report = tasks.tasks.get(task).map(|report| super::access::visible_task(report, context.roles));

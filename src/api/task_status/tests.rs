@@ -134,6 +134,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
         service_failures: None,
+        unready_instances: None,
         services_with_kept_failing: Vec::new(),
         per_service: false,
         applied_instances: None,

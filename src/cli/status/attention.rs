@@ -47,6 +47,7 @@ fn label(problem: &ProblemBody) -> &'static str {
         Some(Kind::TimeZones) => "Time",
         Some(Kind::TooOld | Kind::TerraformTooOld) => "Too old",
         Some(Kind::UnreachableTarget) => "Target",
+        Some(Kind::UnreadyInstance) => "Unready",
         Some(Kind::Witness) => "Witness",
         Some(
             Kind::Behind

@@ -149,8 +149,8 @@ impl Attempt {
 
     /// Finishes an attempt whose result this leader can store. Returns its outcome.
     fn end_in_current_term(&self, end: RunEnd, state: &mut State) -> Outcome {
-        if let WireOutcome::FailedServices(failed) = &end.outcome {
-            state.tasks.run(self.entry.run).record_failed_services(&self.task, failed.clone());
+        if let Some(report) = end.outcome.report() {
+            state.tasks.run(self.entry.run).record_report(&self.task, report);
         }
         state.tasks.run(self.entry.run).record_connect_failure(matches!(end.outcome, WireOutcome::ConnectFailure(_)));
         let has_init_failed = matches!(end.outcome, WireOutcome::InitFailure(_));

@@ -7,7 +7,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use super::RemoteAttempt;
 use super::exits::DetachedRun;
-use crate::definition::{FailedServices, Fingerprint};
+use crate::definition::{CommandReport, FailedServices, Fingerprint, UnreadyInstances};
 use crate::ids::ResourceId;
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
@@ -101,6 +101,30 @@ pub enum WireOutcome {
     InitFailure(String),
     /// A failure to connect, after which an extra attempt is harmless.
     ConnectFailure(String),
+    /// A success with instances that the device cannot use yet, and possibly with failed services.
+    UnreadyInstances(UnreadyInstances, Option<FailedServices>),
+}
+
+impl WireOutcome {
+    /// Returns the outcome of a successful attempt whose command reported this.
+    pub fn success(report: CommandReport) -> Self {
+        match report {
+            CommandReport { unready: Some(unready), failed } => Self::UnreadyInstances(unready, failed),
+            CommandReport { unready: None, failed: Some(failed) } => Self::FailedServices(failed),
+            CommandReport { unready: None, failed: None } => Self::Success,
+        }
+    }
+
+    /// Returns what the command of a successful attempt reported, if anything.
+    pub(crate) fn report(&self) -> Option<CommandReport> {
+        match self {
+            Self::FailedServices(failed) => Some(CommandReport { failed: Some(failed.clone()), unready: None }),
+            Self::UnreadyInstances(unready, failed) => {
+                Some(CommandReport { failed: failed.clone(), unready: Some(unready.clone()) })
+            }
+            _ => None,
+        }
+    }
 }
 
 impl std::convert::From<Outcome> for WireOutcome {
@@ -121,7 +145,7 @@ impl std::convert::From<Outcome> for WireOutcome {
 impl std::convert::From<WireOutcome> for Outcome {
     fn from(outcome: WireOutcome) -> Self {
         match outcome {
-            WireOutcome::Success | WireOutcome::FailedServices(_) => Self::Success,
+            WireOutcome::Success | WireOutcome::FailedServices(_) | WireOutcome::UnreadyInstances(..) => Self::Success,
             WireOutcome::Unchanged => Self::Unchanged,
             WireOutcome::Planned(text) => Self::Planned(text),
             WireOutcome::Drifted(text) => Self::Drifted(text),

@@ -4,9 +4,11 @@
 //! `success` field without updating it, so that field is valid only while it refers to the last successful run.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::definition::UnreadyInstances;
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::default_guard::ByKind;
 use crate::task::report::RunResult;
@@ -55,6 +57,8 @@ pub struct SyncRecord {
     has_no_services_on_purpose: bool,
     #[serde(skip_serializing_if = "is_default")]
     needs_address_check: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unready: Option<Arc<UnreadyInstances>>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -98,6 +102,7 @@ impl SyncRecord {
             has_no_keys_on_purpose,
             has_no_services_on_purpose,
             needs_address_check: sync.needs_address_check,
+            unready: sync.unready,
             unknown: sync.unknown,
         }
     }
@@ -138,6 +143,7 @@ impl SyncRecord {
                 self.has_no_services_on_purpose,
             ]),
             needs_address_check: self.needs_address_check,
+            unready: self.unready,
             unknown: self.unknown,
         };
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::{Collect as _, Sort as _};
 
-use crate::definition::{Instance, Presence, hashed_name};
+use crate::definition::{Instance, Presence, UnreadyInstances, hashed_name};
 
 /// What the leader knows about the instances on a task's device.
 #[derive(Debug, Clone)]
@@ -13,6 +13,8 @@ pub(crate) struct Device<'a> {
     pub(crate) versions: Vec<Option<Vec<&'a Instance>>>,
     /// The instances of a pool's last successful apply, in block order. The first instance with each key took effect.
     pub(crate) rendered: Vec<&'a Instance>,
+    /// The instances that the device has received, but cannot use.
+    pub(crate) unready: Option<&'a UnreadyInstances>,
     /// Whether a stale run or an unsaved state may have left the device different from the last success.
     pub(crate) may_have_diverged: bool,
 }
@@ -24,7 +26,7 @@ pub enum InstanceState {
     PendingRemoval,
     /// The instance is new or changed, or an attempt since the last success did not include it.
     Pending,
-    /// The last success included the instance's name, but the leader cannot tell what the device has now.
+    /// The last success included the instance's name, but the device cannot use it, or may have changed since.
     Unconfirmed,
     /// An earlier `condition` block has a different instance with the same key, which takes precedence.
     Overridden,
@@ -65,6 +67,9 @@ impl<'a> Device<'a> {
             _ if self.may_have_diverged => Presence::Unknown,
             Presence::Present if !self.has_received(listed) => Presence::Unknown,
             Presence::Present if !listed.is_empty() && self.are_overridden(listed) => Presence::Unknown,
+            Presence::Present if self.unready.is_some_and(|unready| listed.iter().any(|one| unready.includes(one))) => {
+                Presence::Unknown
+            }
             presence => presence,
         }
     }
@@ -148,7 +153,7 @@ impl<'a> Device<'a> {
     fn split_by_key(&self, listed: impl Iterator<Item = &'a Instance>) -> BTreeMap<String, (Self, Vec<&'a Instance>)> {
         let empty = || {
             let versions = self.versions.iter().map(|it| it.as_ref().map(|_| Vec::new())).collect();
-            (Self { versions, rendered: Vec::new(), may_have_diverged: self.may_have_diverged }, Vec::new())
+            (Self { versions, rendered: Vec::new(), ..*self }, Vec::new())
         };
         let mut parts = BTreeMap::new();
         for instance in listed {

@@ -42,7 +42,7 @@ use super::instances::{IdSet, Instances};
 use super::progress::{
     self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, KeepHashes, ListedInstance, Provenance,
 };
-use crate::definition::{Data, FailedServices, Instance, Query, QueryResult, ServiceFailures, TaskSpec, hashed_name};
+use crate::definition::{Data, FailedServices, Instance, Query, QueryResult, ReportedReasons, TaskSpec, hashed_name};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
 use crate::rules::{Rule, Rules};
@@ -315,7 +315,7 @@ impl RolloutOrder {
     }
 
     /// Returns what the command of a task reported as failed in its last success.
-    pub(crate) fn service_failures(&self, task: &str) -> Option<&ServiceFailures> {
+    pub(crate) fn service_failures(&self, task: &str) -> Option<&ReportedReasons> {
         self.nodes.get(task)?.progress.service_failures.as_ref()
     }
 

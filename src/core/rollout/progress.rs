@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances, difference};
-use crate::definition::{FailedServices, Instance, Query, ServiceFailures};
+use crate::definition::{FailedServices, Instance, Query, ReportedReasons};
 use crate::extensible::{UnknownFields, is_default};
 use crate::ids::{RunId, TaskName};
 
@@ -70,7 +70,7 @@ pub struct DependencyProgress {
     pub(super) hashes: Option<KeepHashes>,
     /// What the command reported as failed in the last success.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) service_failures: Option<ServiceFailures>,
+    pub(super) service_failures: Option<ReportedReasons>,
     /// The attempt whose outcome is not yet known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) attempt: Option<ChainAttempt>,

@@ -117,7 +117,7 @@ pub struct TaskWaitInfo<'a> {
     pub pool: Vec<PoolQuery<'a>>,
     /// Whether the task has applied all current source data and has no pending run.
     pub is_current: bool,
-    /// Whether a success leaves changes unapplied: those of failed services, or instances whose keys another block has.
+    /// Whether a success leaves changes unapplied: those that its command reported, or instances whose keys another block has.
     pub is_incomplete: bool,
     /// Whether a stale run or an unsaved state may have left the device different from the last success.
     pub may_have_diverged: bool,

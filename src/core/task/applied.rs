@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sync::StoredTime;
 use super::{Attempts, InputHashes, RunId};
-use crate::definition::{Data, Fingerprint, Instance, hashed_name};
+use crate::definition::{Data, Fingerprint, Instance, UnreadyInstances, hashed_name};
 use crate::revision::RevisionId;
 
 /// The instance query responses that one attempt received.
@@ -124,6 +124,8 @@ pub(super) struct AttemptBasis {
     pub(super) outdated_since: Option<StoredTime>,
     /// Whether the attempt started after every known stale run exited, so that its success repairs their changes.
     pub(super) follows_stale_runs: bool,
+    /// The instances that the attempt's command reported as unready.
+    pub(super) unready: Option<Arc<UnreadyInstances>>,
 }
 
 /// A task's latest successful apply. Each `None` means "unknown".

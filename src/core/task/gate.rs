@@ -15,6 +15,7 @@ use super::task_states::{TaskStateId, TaskStates};
 use super::{
     Next, Obstacle, ObstacleKind, Outcome, RunKind, TaskName, TaskReport, Trigger, default_guard, guards, keep, next,
 };
+use crate::definition::FailedServices;
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
@@ -147,7 +148,7 @@ impl<'g> Gate<'g> {
         self.sources.order.output_consumers().filter_map(move |task| self.task_states.id_by_name_if(task, is_outdated))
     }
 
-    /// Returns the obstacles caused by a task's targets, windows, chain and failed services.
+    /// Returns the obstacles caused by a task's targets, windows, chain and the report of its command.
     fn rollout_obstacles(&self, task_state: &TaskState, at: Moment) -> impl Iterator<Item = Obstacle> {
         let task = task_state.name();
         let spec = task_state.next_spec();
@@ -182,7 +183,10 @@ impl<'g> Gate<'g> {
                 .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
             self.upstream_wait_obstacle(task_state, at),
-            order.service_failures(task).map(|failures| ObstacleKind::FailedServices.self_clearing(failures.summary())),
+            order
+                .service_failures(task)
+                .map(|failures| ObstacleKind::FailedServices.self_clearing(FailedServices::summary(failures))),
+            task_state.history.unready().map(|unready| ObstacleKind::UnreadyInstances.self_clearing(unready.summary())),
             deferred_obstacle(order.deferred(task), spec.run.rollout.remove_within),
         ]
         .into_iter()

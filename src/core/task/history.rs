@@ -13,6 +13,7 @@ use super::retention::drop_old_events;
 use super::stale_runs::StaleRuns;
 use super::sync::SyncState;
 use super::{Attempts, RunId, SyncDifference};
+use crate::definition::UnreadyInstances;
 use crate::definition::fingerprint::Fingerprint;
 use crate::extensible::UnknownFields;
 
@@ -134,6 +135,11 @@ impl History {
         &self.saved
     }
 
+    /// Returns the instances that the last success applied, but that the device could not use.
+    pub(super) fn unready(&self) -> Option<&UnreadyInstances> {
+        self.saved.sync.unready.as_deref()
+    }
+
     pub(super) fn sync_mut(&mut self) -> &mut SyncState {
         &mut self.saved.sync
     }
@@ -169,6 +175,7 @@ impl History {
             self.saved.attempts.stale_runs.unrepaired.take_if(|_| basis.follows_stale_runs);
             // If the task no longer uses instances, an empty set replaces the stored one.
             success.instances.iter_mut().for_each(BTreeSet::clear);
+            self.saved.sync.unready.clone_from(&basis.unready);
             self.set_applied(basis);
             if let Some(drift) = &mut self.saved.drift {
                 drift.record_correction(&event);
@@ -317,12 +324,12 @@ impl History {
         self.since_full_success().take_while(|event| !event.is_success())
     }
 
-    /// Like [`Self::since_success`], but a run that failed for some services is no success.
+    /// Like [`Self::since_success`], but a run whose command reported services or instances is no success.
     pub(super) fn since_full_success(&self) -> impl Iterator<Item = &RunEvent> {
         self.runs().take(EVENTS_MAX).take_while(|event| !event.is_success() || event.needs_retry())
     }
 
-    /// Returns the latest run if it failed, also for some services only.
+    /// Returns the latest run if it failed, or its command reported services or instances.
     pub(super) fn run_to_retry(&self) -> Option<&RunEvent> {
         self.runs().next().filter(|event| event.needs_retry())
     }

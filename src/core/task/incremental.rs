@@ -28,6 +28,7 @@ pub(super) fn forces_command(task_state: &TaskState) -> bool {
         && (run.attempt.number > 0
             || !run.request.tickets.is_empty()
             || task_state.history.attempts().has_run_since_success()
+            || task_state.history.unready().is_some()
             || !has_applied_revision(task_state))
 }
 

@@ -191,11 +191,11 @@ fn own_step(task: &TaskState, holds: &Holds) -> Next {
         ObstacleKind::Parked => Next { action: NextAction::Retry, command: Some(retry_command(task.name())), ..wait },
         ObstacleKind::Failed
         | ObstacleKind::FailedServices
+        | ObstacleKind::UnreadyInstances
         | ObstacleKind::Cancelled
         | ObstacleKind::StaleRun
         | ObstacleKind::NotRun => {
-            let is_retried =
-                matches!(cause.kind, ObstacleKind::Failed | ObstacleKind::FailedServices) && task.has_retry();
+            let is_retried = (cause.kind == ObstacleKind::Failed || cause.kind.has(Tag::Reported)) && task.has_retry();
             let delay = task.blocking_obstacles(RunKind::Apply).next().cloned().or_else(|| task.progress());
             // A request would only join the queue.
             if let Some(queued) = delay.as_ref().filter(|delay| delay.kind == ObstacleKind::Queued) {

@@ -88,7 +88,9 @@ obstacles! {
     /// Two blocks give one key different addresses or ports. Runs get the instance of the first block.
     KeyConflict = "key-conflict", stops NONE, waiver None, OutOfSync, [NeedsChange, Partial];
     /// The command of a task with `per_service` failed for some services. It applied all others.
-    FailedServices = "failed-services", stops NONE, waiver None, OutOfSync, [Partial];
+    FailedServices = "failed-services", stops NONE, waiver None, OutOfSync, [Partial, Reported];
+    /// The command applied some instances that the device cannot use yet.
+    UnreadyInstances = "unready-instances", stops NONE, waiver None, OutOfSync, [Partial, Reported];
 
     // The remaining kinds block no run. They describe the progress of the next run, or why none is due.
 
@@ -157,6 +159,8 @@ pub enum Tag {
     Partial,
     /// The leader refuses the run that another obstacle asks for.
     RefusesRuns,
+    /// The command of a successful run reported the obstacle, and the run is retried like a failed one.
+    Reported,
     /// The obstacle's time is that of the next retry.
     Retried,
 }

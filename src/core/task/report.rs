@@ -11,7 +11,7 @@ use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
 use super::sync::{OutOfSync, StoredTime};
-use crate::definition::{ServiceFailures, Site};
+use crate::definition::{ReportedReasons, Site};
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::resource_changes::ResourceChanges;
@@ -68,7 +68,7 @@ pub struct RunEvent {
     /// The processes that the run left listening on a port, and that were terminated, such as `haproxy (tcp/80)`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub killed_listeners: Vec<String>,
-    /// The services for which the command of a successful run failed, as one sentence without run output.
+    /// The failed services and unready instances of a successful run, as one sentence without run output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_failure: Option<String>,
     /// The IDs of the first instances of those services whose addition or removal is not confirmed.
@@ -147,7 +147,7 @@ impl RunEvent {
         self.result.is_failure()
     }
 
-    /// Whether the run failed, or its command failed for some services.
+    /// Whether the run failed, or its command reported services or instances.
     pub fn needs_retry(&self) -> bool {
         self.is_failure() || self.service_failure.is_some()
     }
@@ -331,7 +331,9 @@ pub struct TaskReport {
     /// The listening processes that were terminated after the last successful run, or after a later one.
     pub killed_listeners: Vec<String>,
     /// What the command reported as failed in the last success. The reasons are run output.
-    pub service_failures: Option<ServiceFailures>,
+    pub service_failures: Option<ReportedReasons>,
+    /// What the command reported as unready in the last success. The reasons are run output.
+    pub unready_instances: Option<ReportedReasons>,
     /// The services whose failing instances the task keeps.
     pub services_with_kept_failing: Vec<String>,
     /// Whether the task has `per_service`.

@@ -47,7 +47,7 @@ pub(super) fn fingerprint(
         Trigger::DriftCheck => !task_state.history.saved().sync.needs_address_check,
         _ if is_repeat || is_required => false,
         trigger if trigger.is_condition_change() => may_skip_change(task_state),
-        _ if order.service_failures(task_state.name()).is_some() => false,
+        _ if task_state.has_report(order) => false,
         Trigger::Failover => !settings.run_all_on_failover,
         Trigger::Reload => true,
         Trigger::Schedule => {

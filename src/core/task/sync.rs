@@ -4,6 +4,7 @@
 //! reports the same.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::default_guard::ByKind;
 use super::{Obstacle, ObstacleKind, SyncDifference};
+use crate::definition::UnreadyInstances;
 use crate::extensible::UnknownFields;
 
 /// The default of `warn_behind`.
@@ -53,6 +55,8 @@ pub struct SyncState {
     pub(crate) is_empty_on_purpose: ByKind,
     /// Whether the last apply may have deleted an address that another instance needs, and no drift check has ruled that out.
     pub(crate) needs_address_check: bool,
+    /// The instances that the command of the last success reported as unready. A skipped run leaves them as they are.
+    pub(crate) unready: Option<Arc<UnreadyInstances>>,
     pub(crate) unknown: UnknownFields,
 }
 
@@ -74,7 +78,7 @@ pub struct Warning {
     pub since: StoredTime,
     /// The name of the obstacle.
     pub reason: String,
-    /// The hashed names that the task's command reported as failed, if that is the obstacle.
+    /// The hashed names that the task's command reported as failed or unready, if that is the obstacle.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_services: BTreeSet<u64>,
 }

@@ -28,6 +28,19 @@ fn a_failure_keeps_its_kind_at_both_versions() {
 }
 
 #[test]
+fn unready_instances_are_dropped_at_version_13_and_failed_services_are_not() {
+    use crate::definition::{FailedServices, UnreadyInstances};
+
+    let stdout = "quorate-unready-instances: {\"web-3\": \"down\"}\nquorate-failed-services: {\"shop\": \"no\"}";
+    let unready = UnreadyInstances::parse(stdout, str::to_owned).unwrap();
+    let failed = FailedServices::parse(stdout, [], str::to_owned).unwrap();
+    for (failed, old) in [(None, WireOutcome::Success), (Some(failed.clone()), WireOutcome::FailedServices(failed))] {
+        let call = ended(WireOutcome::UnreadyInstances(unready.clone(), failed));
+        assert_eq!([transfer(&call, 13), transfer(&call, 14)], [ended(old), call]);
+    }
+}
+
+#[test]
 fn at_version_14_the_wording_decides_nothing() {
     for call in [
         cancel(CancelReason::Requested(PREEMPTED.to_owned())),

@@ -114,6 +114,7 @@ fn report() -> TaskReport {
         conflicts: Vec::new(),
         killed_listeners: Vec::new(),
         service_failures: None,
+        unready_instances: None,
         services_with_kept_failing: Vec::new(),
         per_service: false,
         applied_instances: Some(0),

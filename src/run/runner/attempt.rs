@@ -13,7 +13,7 @@ use quorate_cluster::text::{Keep, truncate};
 use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::spec::Work;
-use quorate_core::definition::{FailedServices, Fingerprint};
+use quorate_core::definition::{CommandReport, Fingerprint};
 use quorate_core::delegation::calls::WireOutcome;
 use quorate_core::task::report::RunResult;
 use quorate_core::task::{ObstacleKind, Outcome, RunKind, StartAttempt};
@@ -56,7 +56,7 @@ impl<'a> Attempt<'a> {
             counts_as_run,
             is_guardian_lost,
             exit_code,
-            failed_services,
+            report,
             has_init_failed,
             has_failed_to_connect,
         } = self.attempt().await;
@@ -70,8 +70,8 @@ impl<'a> Attempt<'a> {
             runner.traces.record_outcome(start.run, &outcome);
         }
         let mut end = attempt::completion_report(start, outcome, fingerprint, counts_as_run, exit_code);
-        if let Some(failed) = failed_services {
-            end.outcome = WireOutcome::FailedServices(failed);
+        if let Some(report) = report {
+            end.outcome = WireOutcome::success(report);
         } else if has_init_failed && let WireOutcome::Failure(error) = end.outcome {
             end.outcome = WireOutcome::InitFailure(error);
         } else if has_failed_to_connect && let WireOutcome::Failure(error) = end.outcome {
@@ -160,7 +160,7 @@ impl<'a> Attempt<'a> {
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
             serialized_inputs: OnceLock::new(),
-            failed_services: OnceLock::new(),
+            report: OnceLock::new(),
             has_init_failed: false.into(),
             has_failed_to_connect: false.into(),
             was_killed: false.into(),
@@ -193,7 +193,7 @@ impl<'a> Attempt<'a> {
         let exit_code = run.exit_code.into_inner();
         AttemptResult {
             exit_code,
-            failed_services: run.failed_services.into_inner().filter(|_| !has_stopped),
+            report: run.report.into_inner().filter(|_| !has_stopped),
             has_init_failed: run.has_init_failed.into_inner(),
             // Each extra attempt would create credentials.
             has_failed_to_connect: run.has_failed_to_connect.into_inner() && !run.secrets.is_dynamic(),
@@ -407,7 +407,7 @@ struct AttemptResult {
     counts_as_run: bool,
     is_guardian_lost: bool,
     exit_code: Option<i32>,
-    failed_services: Option<FailedServices>,
+    report: Option<CommandReport>,
     has_init_failed: bool,
     has_failed_to_connect: bool,
 }
@@ -421,7 +421,7 @@ impl From<Outcome> for AttemptResult {
             counts_as_run: false,
             is_guardian_lost: false,
             exit_code: None,
-            failed_services: None,
+            report: None,
             has_init_failed: false,
             has_failed_to_connect: false,
         }

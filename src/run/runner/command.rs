@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use quorate_core::attempt::is_connect_error;
-use quorate_core::definition::FailedServices;
+use quorate_core::definition::{CommandReport, FailedServices, UnreadyInstances};
 use quorate_core::rules::Rules;
 use quorate_core::task::StartAttempt;
 use quorate_core::task::report::FAILED_WITH;
@@ -64,35 +64,40 @@ impl CommandRun<'_> {
         let result = self.run.exec_program(*spawn, "command").await;
         self.redact_secret_outputs().await;
         let result = result?;
-        match (&result.cause, result.exit) {
-            (ExitCause::Natural, Exit::Code(0)) => Ok(()),
-            (ExitCause::Natural, Exit::Code(1)) if let Some(failed) = self.failed_services(&result.stdout) => {
-                let start = self.run.start;
-                let summary = failed.failures.summary();
-                warn!(task = start.task.as_str(), run = %start.run, reasons = ?failed.failures.reasons, "{summary}");
-                self.run.log_message(&format!("warning: {summary}"));
-                self.run.failed_services.get_or_init(|| failed);
-                Ok(())
+        let stdout = String::from_utf8_lossy(&result.stdout);
+        let redact = |text: &str| self.run.mask().redact_text(text);
+        let failed = match (&result.cause, result.exit) {
+            (ExitCause::Natural, Exit::Code(0)) => None,
+            (ExitCause::Natural, Exit::Code(1)) if let Some(failed) = self.failed_services(&stdout, redact) => {
+                Some(failed)
             }
             (ExitCause::Natural, exit) => {
                 let stderr = String::from_utf8_lossy(&result.stderr);
                 let has_failed_to_connect = stderr.trim_end().lines().next_back().is_some_and(is_connect_error);
                 self.run.has_failed_to_connect.store(has_failed_to_connect, Ordering::Relaxed);
-                Err(AttemptError::Failed(result.with_tail(&format!("{program}{FAILED_WITH}{exit}"))))
+                return Err(AttemptError::Failed(result.with_tail(&format!("{program}{FAILED_WITH}{exit}"))));
             }
-            (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => Ok(()),
-            (cause, _) => Err(AttemptError::Interrupted(cause.to_string())),
+            (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => None,
+            (cause, _) => return Err(AttemptError::Interrupted(cause.to_string())),
+        };
+        let report = CommandReport { failed, unready: UnreadyInstances::parse(&stdout, redact) };
+        if let Some(summary) = report.summary() {
+            let start = self.run.start;
+            warn!(task = start.task.as_str(), run = %start.run, reasons = ?report.reasons(), "{summary}");
+            self.run.log_message(&format!("warning: {summary}"));
+            self.run.report.get_or_init(|| report);
         }
+        Ok(())
     }
 
     /// Returns the report of a command that failed for some services only, if its task allows that.
-    fn failed_services(&self, stdout: &[u8]) -> Option<FailedServices> {
+    fn failed_services(&self, stdout: &str, redact: impl Fn(&str) -> String) -> Option<FailedServices> {
         let start = self.run.start;
         if !start.spec.run.per_service {
             return None;
         }
         let instances = start.inputs.data.values().flat_map(|data| data.instances());
-        FailedServices::parse(&String::from_utf8_lossy(stdout), instances, |text| self.run.mask().redact_text(text))
+        FailedServices::parse(stdout, instances, redact)
     }
 
     /// Redacts other tasks' sensitive outputs from the input file, which remains on disk for operators.

@@ -43,10 +43,10 @@ impl FilesRun<'_> {
         if let Some(spawn) = spawn.filter(|_| runs_command(run.start, was_pending || !changed.is_empty())) {
             self.0.execute(spawn).await?;
         }
-        let has_failed_services = run.failed_services.get().is_some();
+        let has_report = run.report.get().is_some();
         on_disk(run, move |destinations, _| {
             destinations.confirm()?;
-            if has_failed_services { destinations.set_pending() } else { Ok(()) }
+            if has_report { destinations.set_pending() } else { Ok(()) }
         })
         .await
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::{clock, runtime, script};
-use quorate_core::definition::FailedServices;
+use quorate_core::definition::CommandReport;
 use quorate_core::state::Token;
 use quorate_core::task::{InputsDocument, RunKind, SerializedFields, StartAttempt};
 use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
@@ -47,8 +47,8 @@ pub(super) struct RunContext<'a> {
     pub(super) exit_code: Mutex<Option<i32>>,
     /// Set by [`Self::inputs_document`].
     pub(super) serialized_inputs: OnceLock<SerializedFields>,
-    /// The report of a command that failed for some services only.
-    pub(super) failed_services: OnceLock<FailedServices>,
+    /// The report of a command whose success is incomplete.
+    pub(super) report: OnceLock<CommandReport>,
     /// Whether the attempt fails because `init` did.
     pub(super) has_init_failed: AtomicBool,
     /// Whether the attempt fails because its command or Terraform could not connect.

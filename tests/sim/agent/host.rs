@@ -579,6 +579,9 @@ impl World {
     }
 
     fn refresh(&mut self, life: ProcessId, queries: BTreeSet<Query>, requested_at: Duration) {
+        if self.scenario.has_per_service() {
+            return self.refresh_per_service_watches(life, queries, requested_at);
+        }
         if !self.scenario.has_pools() {
             return self.refresh_instances(life, requested_at);
         }

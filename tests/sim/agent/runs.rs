@@ -416,8 +416,8 @@ impl World {
         let Attempt { start, is_delegated, result, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
         let report = self.per_service.reports.remove(&run).filter(|_| outcome == Outcome::Success);
         let mut end = attempt::completion_report(&start, outcome, fingerprint, counts, None);
-        if let Some(failed) = report {
-            end.outcome = quorate_core::delegation::calls::WireOutcome::FailedServices(failed);
+        if let Some(report) = report {
+            end.outcome = quorate_core::delegation::calls::WireOutcome::success(report);
         }
         if is_delegated {
             self.report_end(life, run, start.attempt, end, None);

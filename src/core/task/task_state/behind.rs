@@ -7,7 +7,7 @@ use quorate_cluster::collections::Collect as _;
 
 use super::Moment;
 use super::TaskState;
-use crate::definition::ServiceFailures;
+use crate::definition::ReportedReasons;
 use crate::definition::fingerprint::digest;
 use crate::task::obstacle::WaitKind;
 use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, StoredTime, Warning};
@@ -16,7 +16,7 @@ use crate::task::{Obstacle, ObstacleKind, Tag, TaskOutput};
 /// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
 pub(in crate::task) fn update(
     task_state: &mut TaskState,
-    failures: Option<&ServiceFailures>,
+    failures: Option<&ReportedReasons>,
     at: Moment,
 ) -> Option<TaskOutput> {
     // A blocked schedule has no timer, so only a scheduling pass records its next scheduled time.
@@ -41,12 +41,12 @@ fn mark_in_sync(task_state: &mut TaskState) -> Option<TaskOutput> {
 }
 
 /// Marks the task as out of sync. Returns a warning when it becomes overdue, and for each new reason that needs
-/// attention. One service can fail for weeks, so each further one gets a warning too.
+/// attention. One service or instance can be reported for weeks, so each further one gets a warning too.
 fn mark_out_of_sync(
     task_state: &mut TaskState,
     since: StoredTime,
     reason: Obstacle,
-    failures: Option<&ServiceFailures>,
+    failures: Option<&ReportedReasons>,
     now: Timestamp,
 ) -> Option<TaskOutput> {
     let warn_after = task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND);
@@ -59,11 +59,11 @@ fn mark_out_of_sync(
         Some(sync.warn_timer_start.unwrap_or(StoredTime::from_time(now)).max(since))
     };
     let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add(warn_after).ok());
-    let failed_services = match failures {
-        Some(failures) if reason.kind == ObstacleKind::FailedServices => {
-            failures.reasons.keys().map(digest).collect_set()
-        }
-        _ => BTreeSet::new(),
+    let failed_services = if reason.kind.has(Tag::Reported) {
+        let reports = failures.into_iter().chain(sync.unready.as_deref().map(|unready| &unready.shown));
+        reports.flat_map(|report| report.reasons.keys()).map(digest).collect_set()
+    } else {
+        BTreeSet::new()
     };
     let warning = Warning { since, reason: reason.kind.name().to_owned(), failed_services };
     let is_overdue = overdue_at.is_some_and(|at| at <= now);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::TaskState;
 use crate::definition::spec::Condition;
-use crate::task::{ObstacleKind, RunKind};
+use crate::task::{RunKind, Tag};
 
 /// How much later the run of a task that is in sync is queued. This bounds its wait for a target that is always busy.
 const IN_SYNC_DELAY: Duration = Duration::from_mins(5);
@@ -20,7 +20,7 @@ impl TaskState {
             || self.definition.spec.condition == Condition::None
             || self.goes_last()
             || self.checks_shared_address()
-            || self.obstacles.iter().any(|obstacle| obstacle.kind == ObstacleKind::FailedServices);
+            || self.obstacles.iter().any(|obstacle| obstacle.kind.has(Tag::Reported));
         if self.has_applied_inputs() && !keeps_place { due_at + IN_SYNC_DELAY } else { due_at }
     }
 

@@ -61,6 +61,7 @@ impl TaskState {
             conflicts: self.conflicts.all().to_vec(),
             killed_listeners: self.history.killed_listeners(),
             service_failures: order.service_failures(self.name()).cloned(),
+            unready_instances: self.history.unready().map(|unready| unready.shown.clone()),
             services_with_kept_failing: if self.has_only_kept() {
                 Vec::new()
             } else {
@@ -72,13 +73,18 @@ impl TaskState {
         }
     }
 
+    /// Whether the command of the last success reported failed services or unready instances.
+    pub(in crate::task) fn has_report(&self, order: &RolloutOrder) -> bool {
+        order.service_failures(self.name()).is_some() || self.history.unready().is_some()
+    }
+
     /// Returns the CTS-compatible status. A successful run does not make the task successful if it used the previous
-    /// revision because the latest is rejected, or if it failed for some services.
+    /// revision because the latest is rejected, or if its command reported services or instances.
     fn status(&self) -> Status {
         let is_incomplete = self
             .obstacles
             .iter()
-            .any(|obstacle| matches!(obstacle.kind, ObstacleKind::RevisionRejected | ObstacleKind::FailedServices));
+            .any(|obstacle| obstacle.kind == ObstacleKind::RevisionRejected || obstacle.kind.has(Tag::Reported));
         match self.history.status() {
             Status::Successful if is_incomplete => Status::Errored,
             status => status,

@@ -68,7 +68,8 @@ impl AttemptCompletion<'_> {
         if run.attempt.has_changed_nothing && matches!(effect, Effect::Untouched | Effect::None) {
             run.attempt.basis.results.clone_from(&self.task_state.history.saved().last_success.results);
         }
-        if run.attempt.service_failure.is_none() && !has_skipped_failures {
+        let has_new_failures = run.attempt.service_failure.is_some() && order.service_failures(&task).is_some();
+        if !has_new_failures && !has_skipped_failures {
             return;
         }
         // The guard baseline of a failed service does not move.
@@ -346,7 +347,7 @@ impl AttemptCompletion<'_> {
         let kind = task_state.run.as_ref().map(|run| run.kind);
         let is_first_apply = kind == Some(RunKind::FirstApply);
         let (result, error) = outcome.result();
-        // `-once` has no retry that could repair the failed services.
+        // `-once` has no retry that could repair what the command reported.
         let outcome = match task_state.run.as_ref().and_then(|run| run.attempt.service_failure.clone()) {
             Some(failure) if self.scheduler.only_one_offs => Outcome::Failure(failure),
             _ => outcome,

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use quorate_proto::MemberId;
 
-use crate::definition::{FailedServices, Fingerprint};
+use crate::definition::{CommandReport, Fingerprint};
 use crate::resource_changes::ResourceChanges;
 use crate::revision::RevisionId;
 use crate::rollout::{Outputs, RolloutOrder, Targets};
@@ -96,10 +96,12 @@ impl RunHandler<'_> {
         }
     }
 
-    /// Records the services for which the attempt failed, just before it finishes as a success.
-    pub(crate) fn record_failed_services(&mut self, task: &TaskName, failed: FailedServices) {
-        if let Some(run) = self.task_states.run_mut(self.id) {
-            run.attempt.service_failure = Some(failed.failures.summary());
+    /// Records what the attempt's command reported, just before it finishes as a success.
+    pub(crate) fn record_report(&mut self, task: &TaskName, report: CommandReport) {
+        let Some(run) = self.task_states.run_mut(self.id) else { return };
+        run.attempt.service_failure = report.summary();
+        run.attempt.basis.unready = report.unready.map(std::sync::Arc::new);
+        if let Some(failed) = report.failed {
             self.order.record_failed_services(task, self.id, failed);
         }
     }

@@ -245,7 +245,7 @@ impl WaitHandler<'_> {
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
             is_incomplete: task_state.conflicts.obstacle().is_some()
-                || order.service_failures(task_state.name()).is_some()
+                || task_state.has_report(order)
                 || task_state.has_only_kept(),
             may_have_diverged: self.may_have_diverged(task_state),
             is_untriggered: is_in_sync && !has_inputs,
@@ -294,7 +294,12 @@ impl WaitHandler<'_> {
             }
             None => task_state.applied().versions(),
         };
-        Device { versions, rendered: self.rendered(task_state), may_have_diverged: self.may_have_diverged(task_state) }
+        Device {
+            versions,
+            rendered: self.rendered(task_state),
+            unready: task_state.history.unready(),
+            may_have_diverged: self.may_have_diverged(task_state),
+        }
     }
 
     fn may_have_diverged(&self, task_state: &TaskState) -> bool {

@@ -400,7 +400,8 @@ fn instance_presence_is_known_only_if_the_last_success_and_later_attempts_agree(
     use Presence::{Absent, Present, Unknown};
     let presence = |world: &World| {
         let versions = world.tasks.task_states().get("a").unwrap().applied().versions();
-        let device = crate::rollout::device::Device { versions, rendered: Vec::new(), may_have_diverged: false };
+        let device =
+            crate::rollout::device::Device { versions, rendered: Vec::new(), unready: None, may_have_diverged: false };
         ["w1", "w2", "w3"].map(|id| device.presence(|it| it.id == id, &[]))
     };
     let mut world = World::in_sync(balancer());

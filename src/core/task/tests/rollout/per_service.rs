@@ -1,11 +1,11 @@
-//! Tasks with `per_service`: the failing instances that they keep, and the services that their commands report.
+//! The failing instances that tasks with `per_service` keep, and the services and instances that commands report.
 
 use std::sync::Arc;
 
 use super::wait::{name, question};
 use super::*;
 use crate::definition::consul_query::RegexpQuery;
-use crate::definition::{FailedServices, Query};
+use crate::definition::{CommandReport, FailedServices, Query, UnreadyInstances};
 use crate::rollout::device::InstanceState;
 use crate::rollout::wait::Goal;
 use crate::task::next::NextAction;
@@ -400,6 +400,90 @@ fn the_guard_baseline_moves_for_all_other_services() {
     assert_eq!(world.applies(), ["lb: shop-1 web-3"]);
 }
 
+#[test]
+fn only_the_addition_of_an_unready_instance_waits_also_after_a_failover() {
+    for per_service in [false, true] {
+        let mut world = applied(vec![on_all_services("lb", per_service)], &["web-1", "web-2"]);
+        world.catalog(&["web-2", "web-3", "web-4"], &[]);
+        for epoch in [2, 3] {
+            world.report_unready("web-3");
+            let waits = [Goal::Added(name("web-4")), Goal::Removed(name("web-1")), Goal::Added(name("web-2"))];
+            assert_eq!(waits.map(|goal| world.is_done(goal)), [true; 3]);
+            assert_eq!([Goal::Added(name("web-3")), Goal::Applied].map(|goal| world.is_done(goal)), [false; 2]);
+            assert_eq!((world.reason("lb"), world.report("lb").status), (Some("unready-instances"), Status::Errored));
+
+            world.fail_over(epoch);
+            world.catalog(&["web-2", "web-3", "web-4"], &[]);
+            assert_eq!(world.starts[0].skip_if_fingerprint, None);
+            assert!(!world.is_done(Goal::Added(name("web-3"))));
+        }
+        world.applies();
+        assert!(world.is_done(Goal::Applied) && world.is_done(Goal::Added(name("web-3"))));
+        assert_eq!((world.reason("lb"), world.report("lb").unready_instances), (None, None));
+    }
+}
+
+#[test]
+fn unready_instances_are_retried_and_a_skipped_run_confirms_none() {
+    let mut world = applied(vec![on_all_services("lb", false)], &["web-1"]);
+    world.catalog(&["web-1", "web-2"], &[]);
+    for (revision, seconds) in [(1, 10.0), (2, 20.0), (3, 40.0)] {
+        world.report_unready("web-2");
+        world.respond(vec![Instance { revision, ..passing("web-1") }, passing("web-2")]);
+        assert_eq!((world.execute(), world.reason("lb")), ("lb skipped".to_owned(), Some("unready-instances")));
+        assert!(!world.is_done(Goal::Added(name("web-2"))));
+        assert_eq!(world.starts, []);
+        world.pass(seconds);
+        assert_eq!((world.starts[0].trigger, world.starts[0].skip_if_fingerprint), (Trigger::Retry, None));
+    }
+    world.applies();
+    assert_eq!(world.reason("lb"), None);
+}
+
+#[test]
+fn an_unready_instance_counts_as_applied_for_chains_and_changes() {
+    let mut tasks = behind_firewall();
+    tasks[1].run.lists_changes = true;
+    let mut world = applied(tasks, &["web-1", "web-2"]);
+    world.catalog(&["web-1", "web-2", "web-3"], &[]);
+    world.execute();
+    world.report_unready("web-3");
+    world.catalog(&["web-2", "web-3"], &[]);
+    world.report_unready("web-3");
+    assert_eq!(world.starts[0].task, "fw");
+    world.execute();
+    assert!(world.is_done(Goal::Removed(name("web-1"))));
+    world.pass(20.0);
+    let retry = world.starts.iter().find(|start| start.task == "lb").unwrap();
+    assert!(retry.instance_changes.as_ref().unwrap().is_empty());
+}
+
+#[test]
+fn the_guard_baseline_includes_an_unready_instance() {
+    let mut world = applied(vec![on_all_services("lb", false)], &["web-1"]);
+    world.catalog(&["web-1", "web-2"], &[]);
+    world.report_unready("web-2");
+    let baseline = &world.tasks.view().history("lb").unwrap().last_success;
+    assert_eq!(["web-1", "web-2", "web-3"].map(|id| baseline.may_have(&passing(id))), [true, true, false]);
+}
+
+#[test]
+fn one_run_can_report_a_service_and_an_instance() {
+    let mut world = applied(vec![balancer()], &["shop-1", "web-1"]);
+    world.catalog(&["shop-1", "shop-2", "web-1", "web-2", "web-3"], &[]);
+    let failed = FailedServices::parse(r#"quorate-failed-services: {"shop": "no"}"#, [], str::to_owned);
+    world.finish_with(CommandReport { failed, unready: unready("web-2") });
+    let waits = ["shop-2", "web-2", "web-3"].map(|id| world.is_done(Goal::Added(name(id))));
+    assert_eq!(waits, [false, false, true]);
+    let summary = world.events("lb")[0].service_failure.clone().unwrap();
+    assert_eq!(summary, "the command failed for shop, and the device cannot use web-2 yet");
+}
+
+fn unready(ids: &str) -> Option<UnreadyInstances> {
+    let reasons: BTreeMap<_, _> = ids.split(' ').map(|id| (id, "no route")).collect();
+    UnreadyInstances::parse(&format!("quorate-unready-instances: {}", serde_json::json!(reasons)), str::to_owned)
+}
+
 fn query(includes_failing: bool) -> Query {
     RegexpQuery { includes_failing, ..RegexpQuery::default() }.into()
 }
@@ -469,10 +553,18 @@ impl World {
     fn report_failed(&mut self, services: &str) {
         let reasons: BTreeMap<_, _> = services.split(' ').map(|service| (service, "rejected")).collect();
         let stdout = format!("quorate-failed-services: {}", serde_json::json!(reasons));
-        let report = FailedServices::parse(&stdout, [], str::to_owned).unwrap();
+        self.finish_with(CommandReport { failed: FailedServices::parse(&stdout, [], str::to_owned), unready: None });
+    }
+
+    /// Finishes the balancer's run with a report of these instances.
+    fn report_unready(&mut self, ids: &str) {
+        self.finish_with(CommandReport { failed: None, unready: unready(ids) });
+    }
+
+    fn finish_with(&mut self, report: CommandReport) {
         self.starts.sort_by_key(|start| start.task != "lb");
         let start = &self.starts[0];
-        self.tasks.run(start.run).record_failed_services(&start.task, report);
+        self.tasks.run(start.run).record_report(&start.task, report);
         assert_ne!(self.execute(), "lb skipped");
     }
 
@@ -480,7 +572,9 @@ impl World {
         self.pass(0.5);
         let request = question(goal, &["lb"]);
         self.tasks.waits().poll(&request, self.now).unwrap();
-        self.tasks.waits().record_fresh(&query(true), self.now.mono);
+        for includes_failing in [false, true] {
+            self.tasks.waits().record_fresh(&query(includes_failing), self.now.mono);
+        }
         self.tasks.waits().poll(&request, self.now).unwrap().is_done()
     }
 }
