@@ -3,6 +3,7 @@
 The test itself is the operator's workstation. Small scripts mock ssh, scp and systemctl.
 """
 
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -36,6 +37,20 @@ $(command -v unit-sandbox) setpriv --reuid "$(setting User)" --regid "$(setting 
 echo $! >/agent.pid
 while [ "$(starts)" = "$before" ]; do kill -0 $! || exit 1; sleep 0.1; done
 """
+# Runs a command with the unit's ProtectSystem=strict and PrivateTmp, and the ReadWritePaths of its drop-ins.
+UNIT_SANDBOX = """set -e
+[ "$1" = unshared ] || exec unshare --mount "$0" unshared "$@"
+shift
+shopt -s nullglob
+setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quorate.service /etc/systemd/system/quorate.service.d/*.conf; }
+[ "$(setting ProtectSystem) $(setting PrivateTmp)" = "strict yes" ]
+for path in "/var/lib/$(setting StateDirectory)" $(setting ReadWritePaths); do mount --bind "${path#-}" "${path#-}"; done
+for path in / /run; do mount -o remount,bind,ro "$path"; done
+mount -t tmpfs tmpfs /tmp
+cd "$PWD"
+[ "$(setting NoNewPrivileges)" != yes ] || set -- setpriv --no-new-privs "$@"
+exec "$@"
+"""
 # Process 1 of a host. Its arguments are pairs: a file of the workstation, and its path on the host.
 BOOT = """read -r outer_pid _ </proc/self/stat
 mount -t tmpfs tmpfs disk && cd disk && mkdir root upper work
@@ -53,6 +68,7 @@ def create_network() -> None:
     home = Path.home()
     (home / "hosts/disk").mkdir(parents=True)
     mocks = {"found/ssh": SKIP_OPTIONS + SSH, "found/scp": SKIP_OPTIONS + SCP, "hosts/systemctl": SYSTEMCTL}
+    mocks["found/unit-sandbox"] = UNIT_SANDBOX
     for path, text in mocks.items():
         (home / path).write_text("#!/bin/bash\n" + text)
         (home / path).chmod(0o755)
@@ -103,6 +119,18 @@ class Host:
     def run(self, command: str) -> str:
         """The output of a command that must succeed, run as root."""
         return run("ssh", self.address, command)
+
+    def follow(self, block: str) -> str:
+        """Runs a block of the manual, in which every command must succeed."""
+        print(f"{self.address}$", "; ".join(block.splitlines()), flush=True)
+        return self.run(f"bash -eo pipefail -c {shlex.quote(block)}")
+
+    def path(self, absolute: str) -> Path:
+        """A file of this host, as the workstation reaches it."""
+        return Path(f"/proc/{self.pid}/root{absolute}")
+
+    def set_hostname(self, name: str) -> None:
+        self.run(f"hostname {name} && echo {self.address} {name} >>/etc/hosts")
 
     def start(self, command: str) -> str:
         """Starts a server, and returns its process ID on this host."""

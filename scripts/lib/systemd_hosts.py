@@ -2,7 +2,6 @@
 
 import atexit
 import os
-import shlex
 import signal
 import subprocess
 import tempfile
@@ -47,15 +46,6 @@ class SystemdHost(Host):
 
     def find_systemd(self) -> str:
         return attempt("pgrep", "-xP", str(self.boot.pid), "systemd")[1].strip()
-
-    def follow(self, block: str) -> str:
-        """Runs a block of the manual, in which every command must succeed."""
-        print(f"{self.address}$", "; ".join(block.splitlines()), flush=True)
-        return self.run(f"bash -eo pipefail -c {shlex.quote(block)}")
-
-    def path(self, absolute: str) -> Path:
-        """A file of this host, as the workstation reaches it."""
-        return Path(f"/proc/{self.pid}/root{absolute}")
 
     def power_off(self) -> None:
         run("ip", "link", "set", self.port, "down")

@@ -2,11 +2,12 @@
 
 import os
 import shlex
+import tempfile
 from pathlib import Path
 
-from .harness import Api
+from .harness import Api, default_binary
 from .hosts import WORKSTATION, Host, create_network
-from .isolated import run, start, wait_until
+from .isolated import REPO, WORK, isolate, run, start, wait_until
 
 CONSUL_AGENT = "consul agent -log-level=err -hcl=disable_update_check=true"
 
@@ -26,6 +27,18 @@ def set_up_workstation(work: Path, package: Path, *consul_flags: str) -> None:
     Path("found/quorate").symlink_to(work / "unpacked/usr/bin/quorate")
     start(work, *CONSUL_AGENT.split(), "-dev", "-node=workstation", f"-bind={WORKSTATION}", *consul_flags)
     wait_until("Consul has a leader", lambda: WORKSTATION in consul("status/leader"))
+
+
+def isolate_with_package(conda_packages: list[str], *consul_flags: str) -> tuple[Path, Path]:
+    """Builds the package, and starts this script again as a workstation. Returns the current directory and the package."""
+    with tempfile.TemporaryDirectory() as out:
+        if WORK not in os.environ:
+            os.environ["PACKAGES"] = out
+            run(REPO / "scripts/package", "--programs", Path(default_binary()).parent, "--out", out, "--only-deb")
+        work = isolate(conda_packages, {"consul": REPO / "scripts/fetch-consul"})
+    package = next(Path(os.environ["PACKAGES"]).glob("*.deb"))
+    set_up_workstation(work, package, *consul_flags)
+    return work, package
 
 
 def join_consul(host: Host, *flags: str) -> None:

@@ -1,35 +1,66 @@
 """The machines of docs/haproxy-catalog.md, set up with the page's commands and the Debian package."""
 
 import json
-import os
 import re
-import ssl
-import tempfile
+import shlex
+import shutil
 import threading
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-from ..harness import Api, Block, Server, default_binary, hcl, until
+from ..harness import Api, Block, Server, hcl, until
+from ..hosts import SYSTEMCTL as AGENT_SYSTEMCTL
 from ..hosts import WORKSTATION, Host
-from ..isolated import REPO, WORK, check, isolate, run
+from ..isolated import REPO, attempt, check, run, wait_until
 from ..production.services import ConsulAcls
-from ..readme import follow, sections
-from ..workstation import join_consul, set_up_workstation
+from ..readme import COMMAND, blocks, sections
+from ..workstation import isolate_with_package, join_consul
 from .master import ALL_BACKENDS, LIMIT, Master
-from .site import SYSTEMCTL, Balancer
-from .traffic import Client, connect, no_failed_request, send
+from .site import SYSTEMCTL as HAPROXY_SYSTEMCTL
+from .site import HaproxyHost
+from .traffic import Client, no_failed_request
 
 PAGE = REPO / "docs/haproxy-catalog.md"
+INSTALL, WRITE, START, DEPLOY = STEPS = [
+    "1. Install the packages",
+    "2. Write the files",
+    "3. Start HAProxy and the agent",
+    "4. Deploy the task",
+]
+ACLS = "Let the agent read all services"
+APPS = {f"app{number}": 8080 + number for number in range(1, 98)}
 # Each service has its own port, so a response shows whether the request reached the right one.
-PORTS = {"web": 8080, "api": 8443, "shop": 8200} | {f"app{number}": 8080 + number for number in range(1, 99)}
+PORTS = {"web": 8080, "blog": 8000, "api": 8443, "shop": 8200, "db": 5432} | APPS
+# Passes each unit to its own mock. The agent starts only if it is enabled, as after a reboot.
+SYSTEMCTL = """#!/bin/bash -e
+for unit in "${@:2}"; do
+    case "$1 $unit" in
+    "enable quorate") touch /run/enabled ;;
+    *" quorate") [ -e /run/enabled ]; systemctl-quorate "$1" quorate ;;
+    *) systemctl-haproxy "$1" "$unit" ;;
+    esac
+done
+"""
+# Mocks apt and apt-get. A host has this machine's packages, and no network.
+APT = """#!/bin/sh -e
+for word; do case $word in *.deb) dpkg -i "$word" ;; esac; done
+"""
+# Precedes the package's program on the agent's PATH.
+COUNT_CALLS = """#!/bin/sh
+grep -o '"trigger": *"[a-z-]*' "$QUORATE_INPUT" >>/var/log/quorate/calls
+exec /usr/bin/quorate-haproxy "$@"
+"""
 # One HAProxy stands in for all instances. A stopped one responds with 500, which no retry hides.
 INSTANCES = """defaults
     mode http
     timeout client 10s
 frontend instances
-    bind :8080-8200
+    bind :8000-8200
+    bind :5432
     bind :8443 ssl crt ../api.pem
     http-request set-var-fmt(txn.instance) %[dst]:%[dst_port]
     http-request return status 500 if { var(txn.instance) -m str -f /dev/null }
@@ -56,13 +87,58 @@ sys.exit(connection.getresponse().status != 204)
 """
 
 
+def install(host: Host, name: str, script: str) -> None:
+    path = host.path(f"/usr/local/bin/{name}")
+    path.write_text(script)
+    path.chmod(0o755)
+
+
+class LocalBalancer(HaproxyHost):
+    """The page's machine lbNUMBER: it has a Consul agent, and the package's file. Its agent's task has the same name."""
+
+    def __init__(self, number: int, package: Path) -> None:
+        super().__init__(number, ["consul", "unit-sandbox"])
+        self.task = f"lb{number}"
+        self.set_hostname(self.task)
+        shutil.copy(package, self.path("/root"))
+        self.run("umount /usr/local/bin/systemctl; rm -rf /etc/quorate")
+        programs = {"systemctl": SYSTEMCTL, "systemctl-quorate": f"#!/bin/bash\n{AGENT_SYSTEMCTL}", "apt": APT}
+        programs |= {"systemctl-haproxy": HAPROXY_SYSTEMCTL, "update-firewall": UPDATE_FIREWALL}
+        for name, script in programs.items():
+            install(self, name, script)
+        # A replacement keeps the node's ID, or Consul would reject its name.
+        join_consul(self, ConsulAcls.FLAG, f"-node-id=00000000-0000-0000-0000-{number:012}")
+
+    def follow(self, block: str) -> str:
+        """Also answers each command's question with yes."""
+        output = ""
+        for command in COMMAND.findall(block):
+            print(f"{self.task}$", command.splitlines()[0], flush=True)
+            token = f"CONSUL_HTTP_TOKEN={ConsulAcls.MANAGEMENT_TOKEN}"
+            output += self.run(f"echo yes | {token} bash -eo pipefail -c {shlex.quote(command)}")
+        return output
+
+    def quorate(self, *words: str) -> tuple[bool, str]:
+        """Whether the command succeeded, and its output on one line."""
+        has_succeeded, output = attempt("ssh", self.address, shlex.join(["quorate", *words]))
+        return has_succeeded, " ".join(output.split())
+
+    def count_calls(self) -> None:
+        self.run("install -o quorate /dev/null /var/log/quorate/calls")
+        install(self, "quorate-haproxy", COUNT_CALLS)
+
+    def calls(self) -> list[str]:
+        """The trigger of each call of the program since `count_calls`."""
+        return [line.rpartition('"')[2] for line in self.path("/var/log/quorate/calls").read_text().splitlines()]
+
+
 class Firewall:
     """Admits only the instances of its task's last run. It is open until the first run.
 
     HAProxy's retries would hide a wrong order, so `blocked` collects the enabled servers that it did not admit.
     """
 
-    def __init__(self, balancers: list[Balancer]) -> None:
+    def __init__(self, balancers: list[LocalBalancer]) -> None:
         self.balancers = balancers
         self.admitted: set[str] | None = None
         self.blocked: set[str] = set()
@@ -85,50 +161,52 @@ class Firewall:
         run("nft", "-f", "firewall.nft")
         self.admitted = servers
 
+    def check_order(self) -> None:
+        check(not self.blocked, "HAProxy never had a server that the firewall blocked", self.blocked)
 
-def task_wait(*arguments: str) -> None:
-    run("quorate", "task", "wait", f"-timeout={LIMIT}s", *arguments)
+
+def unplug(host: Host) -> None:
+    """Powers a host off, and frees its address and its port for a replacement."""
+    run("ip", "link", "delete", host.port)
+    host.boot.kill()
+    host.boot.wait()
+    run("ip", "neighbour", "flush", "all")
 
 
 def address_of(service: str, machine: int) -> str:
     return f"10.0.1.{machine}:{PORTS[service]}"
 
 
-def isolate_catalog() -> Path:
-    """Builds the package, and starts this script again in its namespaces. Returns the current directory."""
-    with tempfile.TemporaryDirectory() as out:
-        if WORK not in os.environ:
-            os.environ["PACKAGES"] = out
-            run(REPO / "scripts/package", "--programs", Path(default_binary()).parent, "--out", out, "--only-deb")
-        work = isolate(["openssh"], {"consul": REPO / "scripts/fetch-consul"})
-    set_up_workstation(work, next(Path(os.environ["PACKAGES"]).glob("*.deb")), ConsulAcls.FLAG)
-    return work
+def responder(balancer: Host, host: str, port: int = 80, **headers: str) -> str:
+    """The instance that responds for a host, or else HAProxy's status or the error."""
+    with closing(HTTPConnection(balancer.address, port, timeout=LIMIT)) as connection:
+        try:
+            connection.request("GET", "/api", headers={"Host": host, **headers})
+            response = connection.getresponse()
+        except ConnectionError as error:
+            return repr(error)
+        return response.getheader("Instance", str(response.status))
 
 
 class CatalogSite:
-    """What the page assumes: empty machines, a Consul with ACLs, and web servers at 10.0.1.0/24."""
+    """What the page assumes: an empty machine, a Consul with ACLs, and web servers at 10.0.1.0/24.
 
-    def __init__(self, work: Path, page: Path) -> None:
-        self.commands = {heading: "".join(blocks) for heading, blocks in sections(str(page), "sh").items()}
+    Creating it starts this script again in its namespaces. `commands` has the shell blocks that have not run yet.
+    """
+
+    def __init__(self, page: Path) -> None:
+        self.work, self.package = isolate_with_package(["openssh"], ConsulAcls.FLAG)
+        self.page = sections(str(page), "sh")
+        self.commands = {heading: code.copy() for heading, code in self.page.items()}
         ConsulAcls().deny_anonymous_reads()
         self.consul = Api("127.0.0.1:8500", ConsulAcls.MANAGEMENT_TOKEN)
-        self.agents = [Host(number, ["consul"]) for number in (1, 2, 3)]
-        # A failover on a busy machine would add logins.
-        calm = hcl({"high_availability": {"cluster": {"gossip": {"profile": "calm"}}}})
-        for host in self.agents:
-            join_consul(host, ConsulAcls.FLAG)
-            host.run(f"rm -rf /etc/quorate; mkdir /etc/quorate; echo '{calm}' >/etc/quorate/calm.hcl")
-            Path(f"/proc/{host.pid}/root/usr/local/bin/update-firewall").write_text(UPDATE_FIREWALL)
-            host.run("chmod 755 /usr/local/bin/update-firewall")
-        # The running hosts keep the previous file, which mocks the package's unit.
-        (work / "hosts/systemctl").unlink()
-        (work / "hosts/systemctl").write_text(SYSTEMCTL)
-        (work / "hosts/systemctl").chmod(0o755)
-        self.balancers: list[Balancer] = []
-        self.boot_balancer(5)
+        self.first = LocalBalancer(1, self.package)
+        # The machines that get traffic.
+        self.balancers = [self.first]
         self.firewall = Firewall(self.balancers)
         self.services: list[str] = []
-        self.start_instances(work)
+        self.gossip_key = run("quorate", "keygen")
+        self.start_instances(self.work)
 
     def start_instances(self, work: Path) -> None:
         run("ip", "address", "add", "10.0.1.0/24", "dev", "lo")
@@ -140,36 +218,60 @@ class CatalogSite:
         self.instances = Master(work / "master")
         until("the instances respond", self.instances.worker, limit=LIMIT)
 
-    def boot_balancer(self, number: int) -> None:
-        balancer = Balancer(number)
-        # The host has this machine's packages, and no network.
-        balancer.run("ln -s /bin/true /usr/local/bin/apt-get")
-        self.balancers.append(balancer)
-
-    def replace_balancer(self) -> None:
-        """Puts an empty machine with another host key in the place of the second."""
-        old = self.balancers.pop()
-        run("ip", "link", "set", old.port, "down", "name", f"old{old.pid}")
-        old.boot.kill()
-        self.boot_balancer(6)
-        for host in self.agents:
-            host.run("ip neighbour flush all")
-        run("ip", "neighbour", "flush", "all")
+    def take(self, heading: str) -> str:
+        """The section's next block that has not run."""
+        block = self.commands[heading].pop(0)
+        if not self.commands[heading]:
+            del self.commands[heading]
+        return block
 
     def follow(self, heading: str) -> None:
-        follow(self.commands.pop(heading))
+        """Runs the section's remaining blocks on the first machine."""
+        self.first.follow("".join(self.commands.pop(heading)))
 
     def set_up(self) -> None:
-        """Follows the numbered steps."""
-        for heading in [heading for heading in self.commands if heading[0].isdigit()]:
+        for heading in (INSTALL, ACLS, WRITE, START, DEPLOY):
             self.follow(heading)
         self.services.append("web")
 
-    def leader(self) -> Host:
-        tls = ssl.create_default_context(cafile=os.environ["QUORATE_CACERT"])
-        api = Api(f"{self.agents[-1].address}:8558", os.environ["QUORATE_TOKEN"], tls)
-        name = until("the cluster has a leader", lambda: api.get("/status/cluster").get("leader"), limit=LIMIT)
-        return self.agents[int(name.removeprefix("edge-")) - 1]
+    def prepare_second(self) -> LocalBalancer:
+        """Does what "Two balancers" asks for before it starts the cluster, on an empty machine."""
+        second = LocalBalancer(2, self.package)
+        second.follow(*self.page[INSTALL])
+        copied = ["root/haproxy", "root/tasks", "etc/haproxy/services-ca.pem"]
+        for path in [*copied, "etc/quorate/consul.hcl", "etc/quorate/secrets/consul.token"]:
+            run("cp", "-r", self.first.path(f"/{path}"), second.path(f"/{path}"))
+        second.follow("\n".join(COMMAND.findall("".join(self.page[START]))[:-1]))
+        self.configure_cluster(second)
+        return second
+
+    def configure_cluster(self, balancer: LocalBalancer) -> None:
+        # A failover on a busy machine would add calls.
+        calm = hcl({"high_availability": {"cluster": {"gossip": {"profile": "calm", "settle": "6s"}}}})
+        cluster = blocks("docs/nginx.md", "hcl")["Join two balancers"]
+        for name, text in {"secrets/gossip.key": self.gossip_key, "cluster.hcl": cluster, "calm.hcl": calm}.items():
+            balancer.path(f"/etc/quorate/{name}").write_text(text)
+        balancer.run("chgrp quorate /etc/quorate/secrets/* && chmod 640 /etc/quorate/secrets/*")
+
+    def status(self) -> str:
+        return self.first.quorate("status")[1]
+
+    def await_redundancy(self) -> None:
+        wait_until("the cluster survives a failure", lambda: "survives 1 failure" in self.status(), LIMIT)
+
+    def leader(self) -> LocalBalancer:
+        def name() -> object:
+            return json.loads(self.first.run("curl -s localhost:8558/v1/status/cluster")).get("leader")
+
+        leader = until("the cluster has a leader", name, limit=LIMIT)
+        return next(balancer for balancer in self.balancers if leader == f"cts-{balancer.task}")
+
+    def task_wait(self, *arguments: str) -> None:
+        self.first.run(shlex.join(["quorate", "task", "wait", f"-timeout={LIMIT}s", *arguments]))
+
+    def run_tasks(self) -> None:
+        for balancer in self.balancers:
+            self.first.run(f"quorate task run -wait {balancer.task}")
 
     def register(self, service: str, machine: int, status: str = "passing", template: str = "") -> str:
         """Registers an instance on the Consul node `machine-MACHINE`, and returns its ID."""
@@ -196,28 +298,24 @@ class CatalogSite:
         pools = (balancer.master.pool(f"svc.{service}") for balancer in self.balancers)
         return [{int(re.split("[.:]", server)[3]) for server in pool} for pool in pools]
 
-    def responders(self, balancer: Balancer, service: str, requests: int) -> Counter[str]:
-        def responder() -> str:
-            with closing(connect(balancer.address)) as connection:
-                return send(connection, Host=f"{service}.example.com:80").headers["Instance"]
+    def responders(self, balancer: Host, service: str, requests: int) -> Counter[str]:
+        return Counter(responder(balancer, f"{service}.example.com:80") for _ in range(requests))
 
-        return Counter(responder() for _ in range(requests))
-
-    def check_routes(self) -> None:
+    def check_routes(self, balancers: Sequence[Host] = ()) -> None:
         wrong = [
             (balancer.address, service, server)
-            for balancer in self.balancers
+            for balancer in balancers or self.balancers
             for service in self.services
             for server in self.responders(balancer, service, 1)
             if not server.endswith(f":{PORTS[service]}")
         ]
         check(not wrong, f"each machine sends each of {len(self.services)} services its own requests", wrong)
 
-    def traffic(self, when: str, reloads: int = 0, machines: int = 2) -> AbstractContextManager[None]:
+    def traffic(self, when: str, reloads: int = 0, balancers: Sequence[Host] = ()) -> AbstractContextManager[None]:
         """On each machine, two clients send requests to all services in turn, and two only to `web`."""
         clients = [
             Client(method, "/api", keeps_alive, balancer.address, services)
-            for balancer in self.balancers[:machines]
+            for balancer in balancers or self.balancers
             for services in (tuple(self.services), ("web",))
             for method, keeps_alive in (("GET", True), ("POST", False))
         ]

@@ -157,12 +157,12 @@ def remove_streaming_server(site: Site) -> None:
 
 
 def add_and_kill_leader(site: Site, number: int) -> Instance:
-    """Holds the script's lock, so that the leader dies in the middle of the run that adds the instance."""
+    """Holds the program's lock, so that the leader dies in the middle of the run that adds the instance."""
     with site.path(BACKEND_FILE).open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         waiter = rf"-> FLOCK .*:{os.fstat(file.fileno()).st_ino} "
         instance = Instance(number)
-        until("the script waits for the lock", lambda: re.search(waiter, Path("/proc/locks").read_text()), limit=LIMIT)
+        until("the program waits for the lock", lambda: re.search(waiter, Path("/proc/locks").read_text()), limit=LIMIT)
         leader = site.leader()
         site.agents.remove(leader)
         site.use_agent(site.agents[0])

@@ -21,7 +21,7 @@ SYSTEMCTL = r"""#!/bin/bash -e
 touch "/run/$2.pid"
 MAINPID=$(cat "/run/$2.pid")
 setting() { sed -n "s/^$1=//p" /lib/systemd/system/haproxy.service; }
-stop() { [ -z "$MAINPID" ] || { kill "$MAINPID"; tail -s 0.1 --pid "$MAINPID" -f /dev/null; }; }
+stop() { [ -z "$MAINPID" ] || ! kill "$MAINPID" || tail -s 0.1 --pid "$MAINPID" -f /dev/null; }
 start() { (exec "$@") >>/agent.log 2>&1 & echo $! >"/run/$unit.pid"; }
 unit=$2
 if [ "$unit" = haproxy ]; then eval "export $(setting Environment)"; . /etc/default/haproxy; fi
@@ -70,23 +70,34 @@ def agent_id(host: Host) -> str:
     return f"edge-{host.address.rpartition('.')[2]}"
 
 
-class Balancer(Host):
+class HaproxyHost(Host):
+    """A machine with the HAProxy of the PATH, and a route to the instances."""
+
+    def __init__(self, number: int, programs: list[str]) -> None:
+        super().__init__(number, programs)
+        self.master = Master(self.path("/run/haproxy-master.sock"))
+        self.bind(Path(str(shutil.which("haproxy"))), "/usr/sbin/haproxy")
+        self.run(f"ip route add 10.0.1.0/24 via {WORKSTATION}")
+
+    def bind(self, source: Path, target: str) -> None:
+        """Mounts a file or directory of the workstation."""
+        mount = ["nsenter", "--target", self.pid, "--mount", "--pid", "mount", "--bind", "-o", "X-mount.mkdir"]
+        run(*mount, source, f"{Path.home()}/hosts/disk/root{target}")
+
+    def reload(self) -> None:
+        self.master.reload(lambda: self.run("systemctl reload haproxy"))
+
+
+class Balancer(HaproxyHost):
     """A machine with HAProxy and the sshd of conda-forge. Debian's would start a service on the developer's machine."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number, [])
-        self.master = Master(self.path("/run/haproxy-master.sock"))
-        root = Path.home() / "hosts/disk/root"
         sshd = Path(str(shutil.which("sshd"))).resolve()
-        home = sshd.parents[1]
-        mount = ["nsenter", "--target", self.pid, "--mount", "--pid", "mount", "--bind"]
         # The host's overlay omits this machine's other file systems, and hides /root.
-        run(*mount, "-o", "X-mount.mkdir", home, f"{root}{home}")
-        # Binding the file into the host lets the test run another HAProxy version from the PATH.
-        run(*mount, str(shutil.which("haproxy")), root / "usr/sbin/haproxy")
+        self.bind(sshd.parents[1], str(sshd.parents[1]))
         key = "/etc/ssh/ssh_host_ed25519_key"
-        self.run(f"""set -e; ip route add 10.0.1.0/24 via {WORKSTATION}
-            getent passwd sshd || useradd --system sshd; mkdir -p /var/empty
+        self.run(f"""set -e; getent passwd sshd || useradd --system sshd; mkdir -p /var/empty
             rm -f {key} {key}.pub; ssh-keygen -q -t ed25519 -N '' -f {key}""")
         self.sshd_command = f"{sshd} -D -e -f /dev/null -h {key} -o PidFile=none"
         self.start_sshd()
@@ -95,12 +106,6 @@ class Balancer(Host):
         logged = len(self.log.read_text())
         self.sshd = self.start(self.sshd_command)
         until("sshd listens", lambda: "Server listening" in self.log.read_text()[logged:], limit=LIMIT)
-
-    def path(self, path: str) -> Path:
-        return Path(f"/proc/{self.pid}/root{path}")
-
-    def reload(self) -> None:
-        self.master.reload(lambda: self.run("systemctl reload haproxy"))
 
     def logins(self) -> int:
         return self.log.read_text().count("Accepted publickey")

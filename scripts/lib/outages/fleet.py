@@ -1,22 +1,23 @@
-"""Times the changes of docs/haproxy-catalog.md. A failed request, or an extra login or reload, fails the trial."""
+"""Times the changes of docs/haproxy-catalog.md. A failed request, or an extra run or reload, fails the trial."""
 
 import argparse
 import statistics
 
-from ..haproxy.catalog import Changes, follow_page, grow
-from ..haproxy.catalog_site import PAGE, CatalogSite, isolate_catalog
+from ..haproxy.catalog import follow_page, grow
+from ..haproxy.catalog_changes import Changes
+from ..haproxy.catalog_site import PAGE, CatalogSite
 from ..haproxy.traffic import TOTALS
 from ..trials import Sample, Table
 from .launch import in_process
 
 
 def table(_: argparse.Namespace) -> Table:
-    caption = "The time until `task wait` or `task run -wait` returns, for five changes of each kind."
+    caption = "The time until `task wait`, `task run -wait` or `task deploy` returns, for five changes of each kind."
     return Table(caption, {"100 services": in_process(__name__)})
 
 
 def measure(_: argparse.Namespace) -> Sample:
-    site = CatalogSite(isolate_catalog(), PAGE)
+    site = CatalogSite(PAGE)
     follow_page(site)
     grow(site)
     TOTALS.clear()
