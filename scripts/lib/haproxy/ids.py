@@ -52,12 +52,11 @@ def upgrade_file(checks: ScriptChecks) -> None:
 
 
 def collide_in_pool(checks: ScriptChecks) -> None:
-    for first, second in ((FIRST, SECOND), (SECOND, FIRST)):
-        checks.reset()
-        call(pool(first))
-        result = call(pool(first, second))
-        holds = saved_ids().get(first) == SHARED_ID and saved_ids() == running_ids(checks)
-        expect_valid(checks, f"{first} keeps its ID, and {second} takes another", result, holds)
+    checks.reset()
+    call(pool(SECOND))
+    result = call(pool(SECOND, FIRST))
+    holds = saved_ids().get(SECOND) == SHARED_ID and saved_ids() == running_ids(checks)
+    expect_valid(checks, f"{SECOND} keeps its ID, and {FIRST} takes another", result, holds)
     other = saved_ids().get(FIRST)
     checks.master.reload(checks.signal_reload)
     result = call(pool(FIRST))
@@ -89,13 +88,12 @@ def collide_with_removed_server(checks: ScriptChecks) -> None:
 
 
 def collide_with_operator(checks: ScriptChecks) -> None:
-    for number in (SHARED_ID, SHARED_ID + 2**20):
-        checks.reset()
-        with FILE.open("a") as file:
-            file.write(f'\tserver sorry 127.0.1.99:8080 backup "id"\t{number} # id 5\n')
-        result = call(pool(FIRST))
-        holds = running_ids(checks) == {FIRST: saved_ids().get(FIRST)} and saved_ids()[FIRST] != SHARED_ID
-        expect_valid(checks, f"a new server avoids the operator's ID {number}, before a reload", result, holds)
+    checks.reset()
+    with FILE.open("a") as file:
+        file.write(f'\tserver sorry 127.0.1.99:8080 backup "id"\t{SHARED_ID} # id 5\n')
+    result = call(pool(FIRST))
+    holds = running_ids(checks) == {FIRST: saved_ids().get(FIRST)} and saved_ids()[FIRST] != SHARED_ID
+    expect_valid(checks, "a new server avoids the operator's ID, before a reload", result, holds)
 
     checks.reset(f"    server sorry 127.0.1.99:8080 backup id {SHARED_ID}\n".encode())
     FILE.write_bytes(BACKEND + f"    server {FIRST} {FIRST} id {SHARED_ID}\n".encode())

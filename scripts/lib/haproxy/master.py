@@ -38,6 +38,12 @@ class Master:
         found = until("the master responds", lambda: re.search(r"master +(\d+)", self.send("show proc")), limit=LIMIT)
         return int(found[1])
 
+    def failures(self) -> int:
+        """The rejected reloads since the last accepted one."""
+        if found := re.search(r"\[failed: (\d+)\]", self.send("show proc")):
+            return int(found[1])
+        raise OSError("the master does not list itself")
+
     def reload(self, trigger: Callable[[], object]) -> None:
         before = self.worker()
         trigger()

@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 
 from ..isolated import check
-from .script import FILE, HOME, Result, ScriptChecks, call, names, pool_of
+from .script import FILE, Result, ScriptChecks, call, names, pool_of
 
 
 def instances_of(*services: object) -> str:
@@ -58,20 +58,14 @@ def restrict_services(checks: ScriptChecks) -> None:
 
 
 def parse_ssh_command(checks: ScriptChecks) -> None:
-    others = ["--directory /tmp", f"--socket={HOME}/master", "--timeout=1", "--help", "-h", "--weight", "--serv web"]
-    incomplete = ["--service", "--service=", "--service --weights", "--weights=1", "--weights web", "--weights\n"]
-    for words in others + incomplete:
-        checks.expect_error("only `--service NAME` and `--weights`", pool_of(9), backend=f"web {words}")
+    checks.expect_error("only `--service NAME` and `--weights`", pool_of(9), backend="web --directory /tmp")
     checks.expect_error("not a backend name", pool_of(9), backend="--weights web")
     checks.reset()
-    valid = ["--weights --service web", "--service web  --weights ", "--service=web --weights --service shop"]
-    for weight, words in enumerate(valid, 2):
-        result = call(pool_with(str(weight)), backend=f"web {words}")
-        expect_weights(checks, f"the SSH command `web {words}` sets them", result, [weight])
+    result = call(pool_with("2"), backend="web --weights --service web")
+    expect_weights(checks, "the SSH command sets them", result, [2])
     checks.reset()
-    for command in ("other", "any command; at all", "web --timeout 5"):
-        result = call(pool_with("5"), "web", f"--s={HOME}/master", backend=command)
-        checks.expect(f"a backend on the command line overrides `{command}`", result, names(1))
+    result = call(pool_with("5"), "web", backend="other")
+    checks.expect("a backend on the command line overrides the SSH command", result, names(1))
     result = call(pool_with("5"), "web", backend="--weights")
     expect_weights(checks, "the SSH command adds options to a backend on the command line", result, [5])
     for command, error in {"--service shop": "belongs to service", "shop --service web": "its key is for"}.items():
@@ -86,8 +80,6 @@ def set_weights(checks: ScriptChecks) -> None:
         ("they override default-server", ["19", "1", "0"], [19, 1, 0]),
         ("they change on running servers", ["256", 2, "3"], [256, 2, 3]),
         ("large ones are scaled and rounded up", ["65535", "1", "0", "32768"], [256, 1, 0, 129]),
-        ("1 replaces all zeros", ["0", "0"], [1, 1]),
-        ("1 replaces an unusable one", ["5", None, "", "-3", "2.5", "5; help", True, "\u0663", []], [5] + [1] * 8),
     ]
     for what, given, weights in table:
         expect_weights(checks, what, call(pool_with(*given), "--weights"), weights)

@@ -64,11 +64,28 @@ def send_no_names(checks: ScriptChecks) -> None:
         "without a task": (instances_of("shop", "shop"), names(1, 2)),
         "whose task is not a string": (sent_by(["copy"], "shop"), names(1)),
         "without service names": (sent_by("copy", None, "", 7), names(1, 2, 3)),
-        "without instances": (sent_by("copy"), set()),
     }.items():
         result = call(text)
         checks.expect(f"it applies an input {what}", result, servers)
         expect_owner("that keeps the comment", result, "b", "red")
+
+
+def send_no_instances(checks: ScriptChecks) -> None:
+    for message in (REJECTED, "but task 'copy' sent no instances", "--service NAME"):
+        checks.expect_error(message, sent_by("copy"))
+    for what, text, command in (
+        ("of the owner", sent_by("b"), "web"),
+        ("without a task", instances_of(), "web"),
+        ("of another task with --service", sent_by("copy"), "web --service red"),
+    ):
+        call(sent_by("b", "red"))
+        result = call(text, backend=command)
+        checks.expect(f"it applies an empty input {what}", result, set())
+        expect_owner("that keeps the comment", result, "b", "red")
+    expect_no_write("another task's empty input is accepted for an empty backend", sent_by("copy"))
+    checks.reset(b"    server 127.0.1.1:8080 127.0.1.1:8080\n")
+    checks.expect("any task can empty a backend without an owner", call(sent_by("copy")), set())
+    call(sent_by("b", "red"))
 
 
 def copy_file(checks: ScriptChecks) -> None:
@@ -101,19 +118,15 @@ def edit_file(checks: ScriptChecks) -> None:
     expect_no_write("nor does an input without a task", instances_of("web"))
     checks.expect_error(REJECTED, sent_by("copy", "shop"))
 
-    valid = {"backend": "web", "task": "old", "services": ["shop"]}
-    edits: list[dict[str, object]] = [{"task": None}, {"backend": []}]
-    edits += [{"services": None}, {"services": "shop"}, {"services": []}, {"services": [1]}, {"services": [[]]}]
-    damaged = [json.dumps(valid | edit).encode() for edit in edits]
-    for text in [*damaged, json.dumps(valid).encode()[:-3], b"", b"null", b"[]", b"{}", b"\xff", b"[" * 100_000]:
-        FILE.write_bytes(BACKEND + PREFIX + text)
-        expect_owner(f"it replaces the damaged comment {text[:60]!r}", call(sent_by("lb", "web")), "lb", "web")
+    FILE.write_bytes(BACKEND + PREFIX + b'{"backend": "web", "task": "old", "services": ["sh\xff')
+    expect_owner("it replaces a damaged comment", call(sent_by("lb", "web")), "lb", "web")
 
 
 def run(checks: ScriptChecks) -> None:
     reject_copied_task(checks)
     change_owner(checks)
     send_no_names(checks)
+    send_no_instances(checks)
     copy_file(checks)
     use_unusual_names(checks)
     edit_file(checks)

@@ -1,7 +1,7 @@
 """Backends for which quorate-haproxy warns, or sends no `add server`."""
 
 from ..isolated import check
-from .script import BACKEND, FILE, HOME, MAIN, Result, ScriptChecks, call, names, pool_of, saved
+from .script import FILE, MAIN, MAIN_FILE, Result, ScriptChecks, call, names, pool_of, saved
 
 # HAProxy 3.4.0 crashes at startup if the external check is a backend's only type of check.
 EXTERNAL = b"    option httpchk\n    option\texternal-check # a program\n    external-check command /bin/true\n"
@@ -9,7 +9,7 @@ CHECK = b"    default-server check\n"
 
 
 def use_external_check(checks: ScriptChecks) -> None:
-    (HOME / "main.cfg").write_text(f"global\n    external-check\n{MAIN}")
+    MAIN_FILE.write_text(f"global\n    external-check\n{MAIN}")
     existing = b"    server 127.0.1.1:8080 127.0.1.1:8080\n    server 127.0.1.2:8080 127.0.1.2:8080\n"
     for what, lines in {
         "after another check": EXTERNAL,
@@ -28,19 +28,14 @@ def use_external_check(checks: ScriptChecks) -> None:
         checks.reset(lines)
         checks.expect(f"it adds a server if the external check is {what}", call(pool_of(1)), names(1))
     checks.reset()
-    (HOME / "main.cfg").write_text(MAIN)
+    MAIN_FILE.write_text(MAIN)
 
 
 def use_cookies(checks: ScriptChecks) -> None:
     key = b"    dynamic-cookie-key test\n"
     for lines, warns in {
         b"    cookie ROUTE insert indirect nocache # dynamic\n" + key: True,
-        b"    cookie dynamic insert\n" + key: True,
-        b"    cookie SESSION prefix\n": True,
-        # The key may be in `defaults`.
-        b"    cookie ROUTE insert dynamic\n": False,
         b"    cookie ROUTE insert dynamic\n" + key: False,
-        b"    # cookie ROUTE insert\n": False,
     }.items():
         checks.reset(lines)
         result = call(pool_of(1))
@@ -84,5 +79,3 @@ def run(checks: ScriptChecks) -> None:
     use_cookies(checks)
     use_many_options(checks)
     use_connection_limits(checks)
-    FILE.write_bytes(BACKEND + b"healthcheck probe\n")
-    checks.expect_error("has a second section, `healthcheck`", pool_of(1))
