@@ -63,10 +63,14 @@ pub struct ReportedReasons {
 impl CommandReport {
     /// Returns the report as one sentence without reasons, or `None` if the success is complete.
     pub fn summary(&self) -> Option<String> {
-        let failed = self.failed.iter().map(|failed| FailedServices::summary(&failed.failures));
-        failed
-            .chain(self.unready.iter().map(UnreadyInstances::summary))
-            .reduce(|all, next| format!("{all}, and {next}"))
+        Self::describe(self.failed.as_ref().map(|failed| &failed.failures), self.unready.as_ref())
+    }
+
+    /// Like [`Self::summary`], for the stored parts of a report.
+    pub(crate) fn describe(failures: Option<&ReportedReasons>, unready: Option<&UnreadyInstances>) -> Option<String> {
+        let failed = failures.map(|failures| format!("the command failed for {}", failures.names()));
+        let unready = unready.map(|unready| format!("the device cannot use {} yet", unready.shown.names()));
+        failed.into_iter().chain(unready).reduce(|first, second| format!("{first}, and {second}"))
     }
 
     /// Returns the reason for each name and key.
@@ -98,11 +102,6 @@ impl FailedServices {
     pub(crate) fn includes(&self, instance: &Instance) -> bool {
         self.names.contains(&instance.name.to_lowercase())
     }
-
-    /// Names the first of these failed services.
-    pub(crate) fn summary(failures: &ReportedReasons) -> String {
-        format!("the command failed for {}", failures.names())
-    }
 }
 
 impl UnreadyInstances {
@@ -116,11 +115,6 @@ impl UnreadyInstances {
 
     pub(crate) fn includes(&self, instance: &Instance) -> bool {
         self.keys.contains(&digest(&instance.key()))
-    }
-
-    /// Names the first of the instances.
-    pub(crate) fn summary(&self) -> String {
-        format!("the device cannot use {} yet", self.shown.names())
     }
 }
 
@@ -189,7 +183,7 @@ mod tests {
         assert!(report.includes(&Instance { name: "s1599".to_owned(), ..Instance::default() }));
         assert_eq!(report.failures.reasons.len(), REASONS_MAX);
         assert_eq!(report.failures.reasons["s1000"].chars().count(), TEXT_MAX);
-        assert!(FailedServices::summary(&report.failures).ends_with("s1008, s1009 and 590 more"));
+        assert!(report.failures.names().ends_with("s1008, s1009 and 590 more"));
     }
 
     #[test]

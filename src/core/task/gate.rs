@@ -15,7 +15,7 @@ use super::task_states::{TaskStateId, TaskStates};
 use super::{
     Next, Obstacle, ObstacleKind, Outcome, RunKind, TaskName, TaskReport, Trigger, default_guard, guards, keep, next,
 };
-use crate::definition::FailedServices;
+use crate::definition::{CommandReport, ReportedReasons, UnreadyInstances};
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
@@ -183,10 +183,7 @@ impl<'g> Gate<'g> {
                 .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
             self.upstream_wait_obstacle(task_state, at),
-            order
-                .service_failures(task)
-                .map(|failures| ObstacleKind::FailedServices.self_clearing(FailedServices::summary(failures))),
-            task_state.history.unready().map(|unready| ObstacleKind::UnreadyInstances.self_clearing(unready.summary())),
+            report_obstacle(order.service_failures(task), task_state.history.unready()),
             deferred_obstacle(order.deferred(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
@@ -383,6 +380,12 @@ fn has_independent_delay(upstream: &TaskState, consumer: &TaskState) -> bool {
 /// Returns the obstacle from [`Gate::upstream_wait_obstacle`], which is the only one of its kind with a deadline.
 fn current_upstream_wait(task_state: &TaskState) -> Option<&Obstacle> {
     task_state.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask && it.until().is_some())
+}
+
+/// One obstacle has the whole report, because a notification and a wait show only a task's first.
+fn report_obstacle(failures: Option<&ReportedReasons>, unready: Option<&UnreadyInstances>) -> Option<Obstacle> {
+    let kind = if failures.is_some() { ObstacleKind::FailedServices } else { ObstacleKind::UnreadyInstances };
+    Some(kind.self_clearing(CommandReport::describe(failures, unready)?))
 }
 
 /// Returns the obstacle for instance changes that other tasks in the chain must apply first.

@@ -477,6 +477,7 @@ fn one_run_can_report_a_service_and_an_instance() {
     assert_eq!(waits, [false, false, true]);
     let summary = world.events("lb")[0].service_failure.clone().unwrap();
     assert_eq!(summary, "the command failed for shop, and the device cannot use web-2 yet");
+    assert_eq!(world.report("lb").out_of_sync.unwrap().reason.text, summary);
 }
 
 fn unready(ids: &str) -> Option<UnreadyInstances> {
