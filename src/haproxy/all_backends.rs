@@ -6,19 +6,18 @@ use std::path::Path;
 
 use crate::Output;
 use crate::error::Error;
-use crate::host::clock::{Deadline, unix_seconds};
+use crate::host::clock::Deadline;
 use crate::host::loader::Loader;
 use crate::host::master::{Master, Worker};
+use crate::host::start::Start;
 use crate::host::store::Store;
 use crate::host::update::Update;
-use crate::host::{check, files, other_files, readiness, user_id};
+use crate::host::{files, other_files, readiness, user_id};
 use crate::options::{ALL, Options};
 use crate::plan::catalog::{self, Pending, Running};
-use crate::plan::findings::{self, Findings};
-use crate::plan::ids::RunningIds;
 use crate::plan::input::Input;
 use crate::plan::readiness::Report;
-use crate::plan::service::{Draft, PooledBackend, Problem, Service, Templates};
+use crate::plan::service::{PooledBackend, Problem, Service, Templates};
 use crate::plan::steps;
 use crate::plan::template::{Content, Template};
 use crate::plan::text::{quoted, summarize, to_json};
@@ -112,7 +111,7 @@ impl Call<'_> {
         self.save_pools()?;
         let (mut running, loaded) =
             match master.on_worker(|worker| Ok((self.update_pools(worker)?, worker.configuration_files()?))) {
-                Err(error) if error.is_stopped() => return Err(self.prepare_start(error)?),
+                Err(error) if error.is_stopped() => return Err(self.handle_stopped(error)?),
                 result => result?,
             };
         let mut pending =
@@ -145,6 +144,18 @@ impl Call<'_> {
         let rejected_files = self.store.record.reasons();
         self.problems.extend(rejected_files.map(|(path, reason)| Problem::of_file(path.as_ref(), reason.clone())));
         self.confirm_servers(has_reloaded)
+    }
+
+    /// Returns the error of a call that finds HAProxy stopped.
+    fn handle_stopped(&mut self, error: Error) -> Result<Error, Error> {
+        let (drafts, mut skipped) = catalog::take_changed(&mut self.services, &self.problems);
+        let files = &other_files::read(self.options, &[], &self.generated, &self.store.record)?;
+        let start =
+            Start { store: &mut self.store, files, is_requested: self.input.is_requested, deadline: self.deadline };
+        for draft in start.prepare(drafts, &mut skipped)? {
+            self.output.lines.push(format!("{}: saved {}", draft.backend.name, draft.template.path.display()));
+        }
+        Ok(Error::Refused(error.explain(&self.options.directory, self.options) + &catalog::describe_skipped(&skipped)))
     }
 
     fn save_pools(&mut self) -> Result<(), Error> {
@@ -193,40 +204,5 @@ impl Call<'_> {
         }
         self.output.lines.extend(report.into_line());
         Ok(())
-    }
-
-    /// Saves the new and changed backends that pass `haproxy -c`, because a stopped HAProxy may need one to start. Returns
-    /// the error of the call.
-    fn prepare_start(&mut self, stopped: Error) -> Result<Error, Error> {
-        let files = other_files::read(self.options, &[], &self.generated, &self.store.record)?;
-        let proxies = files.proxies();
-        let (mut drafts, mut skipped) = catalog::take_changed(&mut self.services, &self.problems);
-        let Store { directory, journal, record, .. } = &mut self.store;
-        record.refresh(&files, None);
-        let findings =
-            findings::of_drafts(&drafts.iter().collect::<Vec<_>>(), &|text| check::run(text, directory, self.deadline));
-        let mut findings = findings.iter();
-        drafts.retain(|draft| {
-            let name = &draft.backend.name;
-            let found = findings.next().unwrap_or(&Findings::Unchecked);
-            let is_due =
-                self.input.is_requested || catalog::is_due(draft, found, journal, record, &files, unix_seconds());
-            let rejection = if is_due { None } else { journal.reason(name) };
-            let reason = catalog::reason_to_skip(found, proxies.get(name).copied(), rejection);
-            reason.map(|reason| skipped.insert(name.clone(), reason)).is_none()
-        });
-        if !drafts.is_empty() {
-            // HAProxy may be starting right now, or have another socket.
-            journal.stale.extend(drafts.iter().map(|draft| draft.backend.name.clone()));
-            self.store.save_journal()?;
-        }
-        for Draft { template, mut backend, pool } in drafts {
-            backend.set_servers(&pool, &RunningIds::new());
-            self.store.lock.save(&mut backend)?;
-            self.output.lines.push(format!("{}: saved {}", backend.name, template.path.display()));
-        }
-        Ok(Error::Refused(
-            stopped.explain(&self.options.directory, self.options) + &catalog::describe_skipped(&skipped),
-        ))
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod loader;
 pub(crate) mod master;
 pub(crate) mod other_files;
 pub(crate) mod readiness;
+pub(crate) mod start;
 pub(crate) mod store;
 pub(crate) mod update;
 

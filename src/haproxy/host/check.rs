@@ -22,7 +22,7 @@ pub(crate) fn run(text: &str, directory: &Path, deadline: Deadline) -> Option<Ve
     // Only this user can read it, because the text may be a copy of haproxy.cfg.
     let mut file = tempfile::Builder::new().prefix(CHECK_FILE).rand_bytes(0).tempfile_in(directory).ok()?;
     file.write_all(&encode(text)).ok()?;
-    let (status, messages) = execute(file.path(), deadline.at_most(CHECK_LIMIT))?;
+    let (status, messages) = execute(&[file.path()], deadline)?;
     let alerts = findings::alerts(&messages, &file.path().display().to_string());
     match status.code() {
         // 2 means that the text is valid, but has no frontend.
@@ -32,14 +32,19 @@ pub(crate) fn run(text: &str, directory: &Path, deadline: Deadline) -> Option<Ve
     }
 }
 
-fn execute(path: &Path, deadline: Deadline) -> Option<(ExitStatus, String)> {
+/// Returns the messages of a check that finds a fault in these files and directories together.
+pub(crate) fn fault_in(paths: &[&Path], deadline: Deadline) -> Option<String> {
+    execute(paths, deadline).filter(|(status, _)| !status.success()).map(|(_, messages)| messages)
+}
+
+fn execute(paths: &[&Path], deadline: Deadline) -> Option<(ExitStatus, String)> {
     let mut search_path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
     search_path.push(":/usr/local/sbin:/usr/sbin");
     let mut command = Command::new("haproxy");
-    command.arg("-c").arg("-f").arg(path).env_clear().env("PATH", search_path);
+    command.arg("-c").args(paths.iter().flat_map(|path| [Path::new("-f"), path])).env_clear().env("PATH", search_path);
     let mut process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
     let mut errors = process.stderr.take()?;
-    let messages = deadline.wait_for(move || {
+    let messages = deadline.at_most(CHECK_LIMIT).wait_for(move || {
         let mut bytes = Vec::new();
         errors.read_to_end(&mut bytes).map(|_| String::from_utf8_lossy(&bytes).into_owned())
     });

@@ -48,8 +48,10 @@ impl Deadline {
     /// Waits for a system call that has no timeout of its own. At the deadline, its thread is left behind.
     pub(crate) fn wait_for<T: Send + 'static>(self, call: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let (sender, receiver) = mpsc::channel();
-        thread::spawn(move || sender.send(call()));
-        receiver.recv_timeout(self.remaining()?).or(Err(Error::TimedOut))
+        let thread = thread::spawn(move || sender.send(call()).is_ok());
+        let result = receiver.recv_timeout(self.remaining()?).or(Err(Error::TimedOut))?;
+        drop(thread.join());
+        Ok(result)
     }
 }
 

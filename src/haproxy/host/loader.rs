@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 
 use super::check;
 use super::clock::{Deadline, unix_seconds};
-use super::files;
 use super::master::Master;
 use super::store::Store;
 use crate::error::Error;
 use crate::plan::catalog;
 use crate::plan::findings::{self, Findings};
-use crate::plan::ids::RunningIds;
 use crate::plan::other_files::OtherFiles;
 use crate::plan::responses::down_servers;
 use crate::plan::search::{self, Candidate, Reloads, Verdict};
@@ -95,10 +93,7 @@ impl Loader<'_, '_, '_> {
         };
         self.store.save_state(&down_servers(&rows, is_unchanged))?;
         for index in batch {
-            let Draft { backend, pool, .. } = &mut *self.drafts[*index];
-            backend.saved.clear();
-            backend.set_servers(pool, &RunningIds::new());
-            self.store.lock.save(backend)?;
+            self.store.save_draft(self.drafts[*index])?;
         }
         let rejection = self.master.reload()?;
         let Store { directory, journal, record, .. } = &mut *self.store;
@@ -134,10 +129,7 @@ impl Reloads for Loader<'_, '_, '_> {
 
     /// If HAProxy rejects the drafts, this restores their files.
     fn reload(&mut self, batch: &[usize]) -> Result<bool, Error> {
-        for backend in batch.iter().map(|index| &self.drafts[*index].backend) {
-            self.store.journal.staged.insert(backend.name.clone(), files::read_or_empty(&backend.path)?);
-        }
-        self.store.save_journal()?;
+        self.store.stage(batch.iter().map(|index| &*self.drafts[*index]))?;
         let result = self.reload_with(batch);
         if result.is_err() {
             let journal = &mut self.store.journal;

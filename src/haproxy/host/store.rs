@@ -7,8 +7,10 @@ use super::clock::{Deadline, unix_seconds};
 use super::files::{self, Lock};
 use crate::error::Error;
 use crate::plan::backend::Origin;
+use crate::plan::ids::RunningIds;
 use crate::plan::journal::Journal;
 use crate::plan::other_files::Record;
+use crate::plan::service::Draft;
 use crate::plan::text::to_json;
 
 const JOURNAL_FILE: &str = ".quorate-haproxy.json";
@@ -36,6 +38,22 @@ impl<'a> Store<'a> {
             store.restore()?;
         }
         Ok(store)
+    }
+
+    /// Records the present text of these drafts' files, so that [`Self::restore`] or the next call can bring it back.
+    pub(crate) fn stage<'d>(&mut self, drafts: impl Iterator<Item = &'d Draft<'d>>) -> Result<(), Error> {
+        for Draft { backend, .. } in drafts {
+            self.journal.staged.insert(backend.name.clone(), files::read_or_empty(&backend.path)?);
+        }
+        self.save_journal()
+    }
+
+    /// Writes the file of a staged draft.
+    pub(crate) fn save_draft(&mut self, Draft { backend, pool, .. }: &mut Draft<'_>) -> Result<(), Error> {
+        // An earlier attempt may have been undone.
+        backend.saved.clear();
+        backend.set_servers(pool, &RunningIds::new());
+        self.lock.save(backend)
     }
 
     /// Empties the state file, and gives the staged files their previous text.

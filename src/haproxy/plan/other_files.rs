@@ -77,6 +77,11 @@ impl OtherFiles {
         self.digests.maps.insert(path, digest(text));
     }
 
+    /// Returns the configuration files, apart from those that this user cannot read.
+    pub(crate) fn readable_paths(&self) -> impl Iterator<Item = &String> {
+        self.texts.keys()
+    }
+
     /// Returns the names of the proxies in the configuration, with the path of each.
     pub(crate) fn proxies(&self) -> BTreeMap<String, &str> {
         let lines = self.texts.iter().flat_map(|(path, text)| text.lines().map(move |line| (statement(line), path)));
@@ -121,7 +126,10 @@ impl Record {
         let is_edited = |path: &String| files.digests.configuration.get(path) != self.accepted.configuration.get(path);
         let reason = |(path, text): (&String, &String)| {
             let faults = findings::syntax_faults(text, check).filter(|faults| !faults.is_empty())?;
-            Some((path.clone(), format!("HAProxy rejected the syntax of this file: {}", findings::hints(faults))))
+            Some((
+                path.clone(),
+                format!("HAProxy rejected the syntax of this file, and cannot restart: {}", findings::hints(faults)),
+            ))
         };
         files.texts.iter().filter(|(path, _)| is_edited(path)).filter_map(reason).collect()
     }
@@ -135,12 +143,14 @@ impl Record {
         let unknown = files.is_main_unknown.then(|| "haproxy.cfg".to_owned());
         let suspects =
             [&named & &changed, named, changed, files.digests.configuration.keys().chain(&unknown).collect()];
-        let reason = |path: &String| {
+        let paths = suspects.into_iter().find(|paths| !paths.is_empty()).unwrap_or_default();
+        let subject = if paths.len() > 1 { "one of these files" } else { "this file" };
+        let reason = |path: &&String| {
             let hints = findings::hints(findings::alerts(messages, path));
             let hints = if hints.is_empty() { ". See HAProxy's log".to_owned() } else { format!(": {hints}") };
-            (path.clone(), format!("HAProxy rejected the reload with this file{hints}"))
+            ((*path).clone(), format!("HAProxy rejected the reload with {subject}, and cannot restart{hints}"))
         };
-        suspects.into_iter().find(|paths| !paths.is_empty()).into_iter().flatten().map(reason).collect()
+        paths.iter().map(reason).collect()
     }
 
     pub(crate) fn accept(&mut self, files: &OtherFiles, worker: u64) {
@@ -263,7 +273,8 @@ mod tests {
     fn the_named_files_are_blamed_or_else_the_changed_ones() {
         let alert = "[ALERT]    (7) : config : parsing [/haproxy.cfg:9] : unknown keyword 'balanse'\n";
         let named = accepted().blame(&files("new\n", "new"), alert);
-        let reason = "HAProxy rejected the reload with this file: line 9: unknown keyword 'balanse'";
+        let reason =
+            "HAProxy rejected the reload with this file, and cannot restart: line 9: unknown keyword 'balanse'";
         assert_eq!(named, [("/haproxy.cfg".to_owned(), reason.to_owned())].into());
         let both = "[ALERT]    (7) : config : Parsing [/haproxy.cfg:9]: at line 1 of file '/hosts.map'\n";
         for (map, messages, blamed) in
