@@ -89,9 +89,10 @@ class Changes:
 
     def kill_leader(self) -> None:
         """The leader's HAProxy keeps serving."""
+        leader, other = self.site.balancers
+        # After an earlier failover, leadership returns to the lowest ID.
+        until("the first machine leads", lambda: self.site.leader() is leader, limit=LIMIT)
         self.site.await_redundancy()
-        leader = self.site.leader()
-        [other] = (balancer for balancer in self.site.balancers if balancer is not leader)
         with self.change("the leader is killed", only_on=other):
             calls = other.calls()
             leader.run("kill -KILL $(cat /agent.pid)")
