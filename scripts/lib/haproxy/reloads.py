@@ -265,7 +265,16 @@ def prepare_start(checks: Checks) -> None:
     fresh.mkdir(parents=True)
     os.chown(fresh, USER, USER)
     fresh.with_name("haproxy.cfg").write_text(MAIN_FILE.read_text())
+    # A third machine could start, until the backend of an HTTP frontend changes to TCP.
+    misfit = HOME / "misfit/backends"
+    misfit.mkdir(parents=True)
+    os.chown(misfit, USER, USER)
+    misfit.with_name("haproxy.cfg").write_text(MAIN.replace("default_backend web", "default_backend svc.web"))
+    (misfit / "svc.web.cfg").write_text(file_of("web").read_text())
+    write_template("tcp", "    mode tcp\n")
     with ThreadPoolExecutor() as threads:
+        tcp = inputs(services("web", template="tcp"))
+        third = threads.submit(call, tcp, OPTION, f"--directory={misfit}", backend="@all")
         first = threads.submit(call, inputs(catalog), OPTION, f"--directory={fresh}", backend="@all")
         result = call(inputs(catalog), OPTION, backend="@all")
 
@@ -284,6 +293,8 @@ def prepare_start(checks: Checks) -> None:
     check('["svc.needed", "svc.shop", "svc.web"]' in JOURNAL.read_text(), "stopped: the saved ones are stale")
     holds = first.result().status == 1 and backends(fresh) == {"needed", "shop", "web"}
     check(holds, "stopped: a first call finds haproxy.cfg beside the directory", (first.result(), backends(fresh)))
+    holds = "Skipped svc.web" in third.result().errors and "mode tcp" not in (misfit / "svc.web.cfg").read_text()
+    check(holds, "stopped: it gets no backend that keeps valid files from starting", third.result())
     checks.script.haproxy.start()
     until("HAProxy has started", checks.master.worker, limit=LIMIT)
     pools: dict[str, set[int] | None] = {"api": {1}, "needed": {1}, "shop": {1}, "web": {2}}

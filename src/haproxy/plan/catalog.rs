@@ -160,7 +160,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::plan::findings::Scope;
     use crate::plan::input::tests::input_of;
+
+    #[test]
+    fn a_stopped_haproxy_gets_only_a_clean_draft_with_a_free_name() {
+        let faulty = Findings::Faults(Scope::Backend, vec!["line 2: no such file".to_owned()]);
+        for (findings, owner, rejection, reason) in [
+            (&Findings::Clean, None, None, None),
+            (&Findings::Clean, Some("haproxy.cfg"), None, Some("haproxy.cfg has that name")),
+            (&Findings::Clean, None, Some("rejected"), Some("rejected")),
+            (&Findings::Unchecked, None, None, Some("`haproxy -c` could not check it")),
+            (&faulty, None, None, Some("`haproxy -c` finds: line 2: no such file")),
+        ] {
+            assert_eq!(reason_to_skip(findings, owner, rejection).as_deref(), reason);
+        }
+    }
 
     #[test]
     fn services_are_grouped_without_case_and_files_add_those_that_are_gone() {

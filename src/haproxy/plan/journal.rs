@@ -99,6 +99,7 @@ pub(crate) fn is_waiting(rejected_at: f64, now: f64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::service::tests::{drafts, templates};
 
     #[test]
     fn the_journal_of_release_0_9_0_is_read_and_written() {
@@ -106,6 +107,18 @@ mod tests {
         let journal = Journal::parse(&text.replace("\"svc.a\", ", "").replace("0.0]", "0]"));
         assert_eq!(journal.text(1_800_000_001.0), text);
         assert!(journal.text(1_800_100_000.0).ends_with(", {}]"));
+    }
+
+    #[test]
+    fn a_rejected_text_is_due_after_an_hour_or_an_edit() {
+        let [old, new] = ["old", "new"].map(|text| templates(&[("default", Some(text))]));
+        let [old, new] = [&old, &new].map(|templates| drafts(&["web".to_owned()], templates).remove(0));
+        let mut journal = Journal::default();
+        journal.reject(&old, "no".to_owned(), 100.0);
+        assert_eq!([99.0, 100.0, 3699.0, 3700.0].map(|now| journal.is_due(&old, now)), [true, false, false, true]);
+        assert!(journal.is_due(&new, 100.0));
+        journal.postpone(&old, 3700.0);
+        assert!(!journal.is_due(&old, 3701.0) && journal.reason("svc.web") == Some("no"));
     }
 
     #[test]

@@ -125,6 +125,16 @@ mod tests {
     }
 
     #[test]
+    fn a_large_report_has_every_key_and_fits_the_output_that_the_agent_reads() {
+        let input = input_of((1..=30_000).map(|port| json!({"address": "::1", "port": port})));
+        let mut report = Report::default();
+        report.add(&input.instances, &(1..=30_000).map(|port| (format!("::1:{port}"), Readiness::Unchecked)).collect());
+        let line = report.into_line().unwrap();
+        assert_eq!((line.matches("\"i").count(), line.matches("not passed").count()), (30_000, REASONS_MAX));
+        assert!(line.len() < 1 << 20);
+    }
+
+    #[test]
     fn each_instance_of_a_new_server_is_reported() {
         let input = input_of([1, 2, 2, 3, 0].map(|port| json!({"address": "::1", "port": port})));
         let results = [("::1:1", Readiness::Ready), ("::1:2", Readiness::Failing("no route".to_owned()))];
