@@ -65,3 +65,25 @@ fn a_search_explains_an_instance_without_polling() {
     browser.go(&page(&site, 0, "runs"));
     browser.wait_for("+0 ~0 -1\ninstances");
 }
+
+#[test]
+fn a_search_shows_why_the_device_cannot_use_an_instance() {
+    let consul = Consul::start();
+    let service = json!({"Service": "web", "ID": "web-1", "Port": 80});
+    consul.put("catalog/register", &json!({"Node": "h1", "Address": "10.9.0.1", "Service": service}));
+    let config = r#"consul { address = "CONSUL" }
+        task {
+          name    = "lb"
+          command = ["echo", "quorate-unready-instances: {\"web-1.h1.dc1\": \"no route to it\"}"]
+          condition "services" { names = ["web"] }
+        }"#;
+    let mut site = ApiSite::new(1, &config.replace("CONSUL", &consul.address()));
+    site.bootstrap();
+    until("the instance is reported", || task(&site, "lb")["sync"]["reason"]["name"] == "unready-instances");
+
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "network?instance=web-1"));
+    for text in ["lb\tunconfirmed", "not ready: no route to it"] {
+        browser.wait_for(text);
+    }
+}

@@ -16,10 +16,10 @@ function presence({ has, listed }) {
 /** `statuses` has each task's current status by name. */
 function taskTable(instance, tasks, statuses) {
   const wait = (obstacle) => h("div", {}, obstacleText(obstacle), stepList(obstacle));
-  const row = ({ name, obstacles, excluded, runs = [], ...state }) => ({
+  const row = ({ name, obstacles, excluded, reported, runs = [], ...state }) => ({
     key: name,
     cells: [linkTo(name, "tasks", name), presence(state), [
-      excluded && h("div", {}, withCode(excluded)), obstacles.map(wait), errorLine(statuses.get(name)?.summary.error), suggestedRollback(name, obstacles),
+      excluded && h("div", {}, withCode(excluded)), reported && errorText(reported), obstacles.map(wait), errorLine(statuses.get(name)?.summary.error), suggestedRollback(name, obstacles),
       runs.map(({ change, run, start_time: at }) => h("div", {}, `${change} at `, formatTime(at), " by run ", runLink(run))),
     ]],
   });
@@ -92,7 +92,7 @@ export function instanceSearch(render) {
       const explanation = explained?.body?.explanation;
       const matches = explanation?.matches ?? [];
       // The live state replaces that of a single match. It is an error if the ID is ambiguous.
-      const withReasons = (task) => { const { excluded, runs } = matches[0]?.tasks.find(({ name }) => name === task.name) ?? {}; return { ...task, excluded, runs }; };
+      const withReasons = (task) => { const { excluded, reported, runs } = matches[0]?.tasks.find(({ name }) => name === task.name) ?? {}; return { ...task, excluded, reported, runs }; };
       const liveTable = () => (live.error ? errorText(live.error.message) : taskTable(instance, live.body.tasks.map(withReasons), statuses));
       const isLive = matches.length === 0 || (matches.length === 1 && live.body?.seen);
       return section(
