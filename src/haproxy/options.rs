@@ -9,8 +9,8 @@ pub(crate) const ALL: &str = "@all";
 
 /// Makes the service instances on standard input the servers of an HAProxy backend.
 ///
-/// It saves them in DIRECTORY/BACKEND.cfg, and then updates the running HAProxy without a reload. It changes only the
-/// servers that are named ADDRESS:PORT. It needs HAProxy 2.6 or later. For the setup, see docs/haproxy.md.
+/// The servers are saved in DIRECTORY/BACKEND.cfg, and applied to the running HAProxy without a reload. It changes only
+/// the servers that are named ADDRESS:PORT. It needs HAProxy 2.6 or later. For the setup, see docs/haproxy.md.
 ///
 /// With @all in place of BACKEND, each service gets the backend svc.NAME. It generates their files from templates, and
 /// reloads HAProxy for a new backend, or a changed template or map. See docs/haproxy-catalog.md.

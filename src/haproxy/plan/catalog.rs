@@ -13,7 +13,7 @@ use crate::options::ALL;
 /// A draft that needs a reload.
 #[derive(Debug)]
 pub(crate) struct Pending<'a> {
-    /// The position of its service.
+    /// The index of the draft's service.
     pub(crate) service: usize,
     pub(crate) draft: Draft<'a>,
     /// The name to report if HAProxy rejects the draft: that of the template, if the service works without the draft.

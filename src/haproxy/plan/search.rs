@@ -12,10 +12,10 @@ const REJECTIONS_MAX: usize = 16;
 /// A draft in the search.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate<'a> {
-    /// Its position among all drafts.
+    /// The draft's index in the list of pending drafts.
     pub(crate) index: usize,
     pub(crate) template: &'a str,
-    /// When its text last had a reload to itself, or 0.
+    /// When the draft last had a reload to itself, or 0.
     pub(crate) alone_at: f64,
     /// What `haproxy -c` blames, if it finds a fault.
     pub(crate) scope: Option<Scope>,
